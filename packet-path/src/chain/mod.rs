@@ -9,6 +9,7 @@
 
 mod addresses;
 mod facts;
+mod function;
 pub mod live_pools;
 #[doc(hidden)]
 pub mod parts;
@@ -19,17 +20,18 @@ pub(crate) mod tenant;
 #[cfg(test)]
 mod tests;
 
+pub use function::Function;
+
 use crate::config::chain::{ChainConfig, ChainConfigError, FunctionName};
 use crate::extension::Program;
 use crate::frame::Frame;
 use crate::functions::balancer::hairpin::Hairpin;
 use crate::functions::balancer::load_balancer::LoadBalancer;
 use crate::functions::entry_rules::FunctionRules;
-use crate::functions::firewall::Firewall;
 use crate::functions::nat::nat_filter::NatFilter;
 use crate::functions::nat::nat44::Nat44;
 use crate::functions::nat::nat44::by_address::{self, Candidate};
-use crate::functions::nat::nat64::{Ipv6Inside, Nat64};
+use crate::functions::nat::nat64::Nat64;
 use crate::functions::nat::pcp::{PcpConfig, PcpServer};
 use crate::nf::rules::RuleSet;
 use crate::nf::source_check::SourceCheck;
@@ -40,102 +42,16 @@ use crate::packet::nat64_prefix::Nat64Prefix;
 use crate::packet::parsed::Parsed;
 use crate::packet::rewrite;
 use crate::packet::translation;
-use crate::verdict::{DropReason, Verdict};
+use crate::verdict::DropReason;
 use facts::Facts;
 use nearstate_placement::{Affinity, FlowTuple, ServiceMap, Side, Steering};
-use nearstate_store::transaction::{CONDITIONS_MAX, WRITES_MAX};
-use nearstate_store::{Endpoint, Entry, Key, PoolId, PoolSpec, SlotId, SoftTerms, TenantId, Time};
+use nearstate_store::{Endpoint, Key, PoolId, PoolSpec, SlotId, SoftTerms, TenantId};
 use std::sync::Arc;
 
 /// The pool of a chain's NAT44.
 const NAT_POOL: PoolId = PoolId(0);
 /// The pool of a chain's NAT64.
 const NAT64_POOL: PoolId = PoolId(1);
-
-// A packet requests at most the changes of the firewall and of one other function with its filter:
-// it passes either the NATs or the load balancer, and of two NATs only one translates it.
-const _: () = assert!(
-    Firewall::CONDITIONS_MAX + NatFilter::CONDITIONS_MAX + Nat44::CONDITIONS_MAX <= CONDITIONS_MAX
-);
-const _: () = assert!(
-    Firewall::CONDITIONS_MAX + LoadBalancer::CONDITIONS_MAX + Hairpin::CONDITIONS_MAX
-        <= CONDITIONS_MAX
-);
-const _: () = assert!(Firewall::CONDITIONS_MAX + Candidate::ENTRIES <= CONDITIONS_MAX);
-const _: () = assert!(Firewall::WRITES_MAX + Candidate::ENTRIES <= WRITES_MAX);
-const _: () =
-    assert!(Firewall::WRITES_MAX + NatFilter::WRITES_MAX + Nat44::WRITES_MAX <= WRITES_MAX);
-const _: () =
-    assert!(Firewall::WRITES_MAX + LoadBalancer::WRITES_MAX + Hairpin::WRITES_MAX <= WRITES_MAX);
-
-/// The built-in functions. The list is closed, so that the packet path makes no indirect call.
-#[derive(Clone, Debug)]
-// A tag of its own is read faster than one that is hidden in a field.
-#[repr(u8)]
-pub enum Function {
-    /// The stateful firewall.
-    Firewall(Firewall),
-    /// The filter of a NAT44.
-    NatFilter(NatFilter),
-    /// NAT44.
-    Nat44(Nat44),
-    /// The filter of a NAT64.
-    Nat64Filter(NatFilter<Ipv6Inside>),
-    /// NAT64.
-    Nat64(Nat64),
-    /// The load balancer.
-    LoadBalancer(LoadBalancer),
-    /// Access to the balancer's services from inside.
-    Hairpin(Hairpin),
-}
-
-impl NetworkFunction for Function {
-    fn name(&self) -> &'static str {
-        match self {
-            Self::Firewall(function) => function.name(),
-            Self::NatFilter(function) => function.name(),
-            Self::Nat44(function) => function.name(),
-            Self::Nat64Filter(function) => function.name(),
-            Self::Nat64(function) => function.name(),
-            Self::LoadBalancer(function) => function.name(),
-            Self::Hairpin(function) => function.name(),
-        }
-    }
-
-    // This is always inlined, so that the five words of a key are written directly to their
-    // destination.
-    #[inline(always)]
-    fn key(&self, packet: &Packet<'_>) -> Option<Key> {
-        match self {
-            Self::Firewall(function) => function.key(packet),
-            Self::NatFilter(function) => function.key(packet),
-            Self::Nat44(function) => function.key(packet),
-            Self::Nat64Filter(function) => function.key(packet),
-            Self::Nat64(function) => function.key(packet),
-            Self::LoadBalancer(function) => function.key(packet),
-            Self::Hairpin(function) => function.key(packet),
-        }
-    }
-
-    #[inline]
-    fn process(
-        &self,
-        now: Time,
-        packet: &mut Packet<'_>,
-        state: Option<&Entry>,
-        changes: &mut Changes,
-    ) -> Verdict {
-        match self {
-            Self::Firewall(function) => function.process(now, packet, state, changes),
-            Self::NatFilter(function) => function.process(now, packet, state, changes),
-            Self::Nat44(function) => function.process(now, packet, state, changes),
-            Self::Nat64Filter(function) => function.process(now, packet, state, changes),
-            Self::Nat64(function) => function.process(now, packet, state, changes),
-            Self::LoadBalancer(function) => function.process(now, packet, state, changes),
-            Self::Hairpin(function) => function.process(now, packet, state, changes),
-        }
-    }
-}
 
 /// A chain of network functions.
 #[derive(Clone, Debug)]
@@ -301,10 +217,7 @@ impl Chain {
     fn pcp_server(&self, config: &PcpConfig) -> Option<PcpServer> {
         let nats = (self.nat().cloned(), self.nat64().cloned());
         let is_wanted = config.enabled && (nats.0.is_some() || nats.1.is_some());
-        let rules = self.functions.iter().find_map(|function| match function {
-            Function::Firewall(firewall) => Some(firewall.rules().clone()),
-            _ => None,
-        });
+        let rules = self.firewall_rules().cloned();
         is_wanted.then(|| PcpServer::new(nats, rules, config.lifetime_max_s))
     }
 

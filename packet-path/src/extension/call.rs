@@ -1,6 +1,7 @@
 //! A function's view of one packet, of the store and of its outputs.
 
 mod bytes;
+mod requests;
 
 pub use bytes::LOADS_MAX;
 
@@ -8,10 +9,9 @@ use super::function::Note;
 use super::halt::{Cause, Halt};
 use super::pass::{Count, Noted, OwnCommit, When};
 use super::program::{PassInput, PassOutput, Program, Sight, Stage, Wanted};
-use super::shared_changes::append;
 use crate::chain::{Chain, Function};
 use crate::function_counts::Counter;
-use crate::nf::rules::Point;
+use crate::nf::decisions::Decisions;
 use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::packet::headers::tcp::TcpSegment;
 use crate::packet::headers::udp;
@@ -21,6 +21,7 @@ use crate::verdict::{DropReason, Verdict};
 use nearstate_placement::steering::steer::steer_hash;
 use nearstate_placement::{FlowTuple, Side, Steering};
 use nearstate_store::{Condition, Entry, Fill, Key, SlotId, Tally, TenantId, Time, Value, Write};
+use requests::append;
 
 /// Most reads of all functions in one pass. With more, the packet is dropped as `store-refused`.
 pub const READS_MAX: usize = 40;
@@ -35,6 +36,7 @@ pub struct Call<'a> {
     output: PassOutput<'a>,
     running: Running<'a>,
     skipped: Skipped,
+    decisions: Decisions,
     reads: usize,
     /// A read had no answer. The packet then waits, whatever the function returns.
     must_wait: bool,
@@ -283,6 +285,7 @@ impl<'a> Call<'a> {
         pass.own_commit = Some(OwnCommit { slot, function, wants_outcome, has_edit: false });
         // The built-in functions request their changes again in the next pass.
         changes.clear();
+        self.decisions = Decisions::NONE;
         changes
     }
 
@@ -291,12 +294,6 @@ impl<'a> Call<'a> {
     #[inline]
     pub fn take_outcome(&mut self) -> Option<Result<(), DropReason>> {
         self.output.pass.lasting.outcomes[usize::from(self.running.number)].take()
-    }
-
-    /// Returns the changes that built-in functions have requested in the flow's slot so far.
-    #[inline]
-    pub(crate) const fn chain_changes(&mut self) -> &mut Changes {
-        self.output.changes
     }
 
     /// Returns a word that the function keeps over the passes of this packet. It is 0 at first.
@@ -422,9 +419,9 @@ impl<'a> Call<'a> {
             None => false,
         };
         let state = is_there.then_some(&entry);
-        let (now, packet) = (self.input.now, &mut self.packet);
-        match append(self.output.changes, |changes| function.process(now, packet, state, changes))?
-        {
+        let Self { input, packet, decisions, .. } = self;
+        let decide = |it: &mut Changes| function.decide(input.now, packet, state, it, decisions);
+        match append(self.output.changes, decide)? {
             Verdict::Forward => Ok(()),
             Verdict::Commit => Err(Halt(Cause::Commit)),
             Verdict::Choose => Err(Halt(Cause::Choose)),
@@ -453,6 +450,7 @@ impl<'a> Call<'a> {
             output,
             running,
             skipped: Skipped(0),
+            decisions: Decisions::NONE,
             reads: 0,
             must_wait: false,
         }
@@ -510,7 +508,7 @@ impl<'a> Call<'a> {
         };
         self.output.reader.observe(Sight::Begins(name));
         let before = self.tuple();
-        let writes = self.chain_changes().writes.len();
+        let writes = self.output.changes.writes.len();
         let ended = self.enter(stage);
         let verdict = match ended {
             Ok(()) => Verdict::Forward,
@@ -519,16 +517,17 @@ impl<'a> Call<'a> {
             Err(Halt(Cause::Choose)) => Verdict::Choose,
             Err(Halt(Cause::Read)) => return ended,
         };
-        let asks = self.chain_changes().writes.len() > writes;
+        let asks = self.output.changes.writes.len() > writes;
         let after = self.tuple();
-        self.output.reader.observe(Sight::Ends { verdict, asks, before, after });
         if let Stage::BuiltIn(at) = stage
             && let Function::Firewall(firewall) = &self.built_in()[*at]
             && verdict == Verdict::Drop(DropReason::RuleDenied)
-            && let Some(rule) = firewall.rules().position(&Point::of_flow(self.side(), &before))
+            && let Some(rule) = self.decisions.rule
         {
-            self.remark(|| firewall.rules().words_for(rule));
+            let text = firewall.rules().all()[rule.position()].shown();
+            self.output.reader.observe(Sight::Denies { number: rule.position() + 1, text });
         }
+        self.output.reader.observe(Sight::Ends { verdict, asks, before, after });
         ended
     }
 }

@@ -26,7 +26,31 @@ pub struct Definition {
     pub files: &'static [&'static str],
     /// The function that this one is a part of. Chains do not list parts.
     pub whole: Option<&'static str>,
+    pub(crate) phase: Phase,
     pub(crate) build: fn(&mut Setup<'_>) -> Result<(), SettingsError>,
+}
+
+/// The order of wrappers around the same stage. A later phase lies around earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Phase {
+    /// Decides in the place of a built-in function, or carries its decision out.
+    Rules,
+    /// Overrules the rules for expected connections, but not the limits.
+    Helpers,
+    Limits,
+    Windows,
+    /// Gets only what the firewall and its guards let pass.
+    Inspection,
+    /// Changes the flow that all stages inside see.
+    Translation,
+    /// Shortens the lifetimes that all stages inside request.
+    Lifetimes,
+    /// Gives the flow its slot before any stage reads an entry.
+    Steering,
+    /// Sees both the client and the backend of a packet.
+    Observation,
+    /// Functions of other programs, in the order of their registration.
+    Any,
 }
 
 impl Definition {
@@ -36,16 +60,16 @@ impl Definition {
         summary: &'static str,
         build: fn(&mut Setup<'_>) -> Result<(), SettingsError>,
     ) -> Self {
-        let (whole, files, losses) = (None, &[], &[]);
         Self {
             name,
             summary,
             states: &[],
             counters: &[],
             reasons: &[],
-            losses,
-            files,
-            whole,
+            losses: &[],
+            files: &[],
+            whole: None,
+            phase: Phase::Any,
             build,
         }
     }
@@ -79,6 +103,11 @@ impl Definition {
     /// Makes this a part of another function. Every chain with that function builds the part.
     pub(crate) const fn part_of(self, whole: &'static str) -> Self {
         Self { whole: Some(whole), ..self }
+    }
+
+    /// Says where the function's wrappers lie among others.
+    pub(crate) const fn in_phase(self, phase: Phase) -> Self {
+        Self { phase, ..self }
     }
 
     /// Returns the key of the function's table below `chain`.

@@ -50,6 +50,11 @@ impl Halt {
         }
     }
 
+    /// Whether the packet is dropped, and its sender gets a reset or an error.
+    pub(crate) const fn tells_sender(self) -> bool {
+        matches!(self.0, Cause::Drop(Dropping { tells_sender: true, .. }))
+    }
+
     /// Makes a drop tell the sender, as [`Reason::reject`] does.
     #[inline]
     pub const fn rejecting(mut self) -> Self {
@@ -64,6 +69,12 @@ impl From<DropReason> for Halt {
     #[inline]
     fn from(class: DropReason) -> Self {
         Self(Cause::Drop(Dropping { class, own: None, tells_sender: class.tells_sender() }))
+    }
+}
+
+impl From<Dropping> for Halt {
+    fn from(dropping: Dropping) -> Self {
+        Self(Cause::Drop(dropping))
     }
 }
 

@@ -20,7 +20,6 @@ pub(crate) mod program;
 #[doc(hidden)]
 pub mod registry;
 mod setup;
-pub(crate) mod shared_changes;
 #[cfg(test)]
 mod tests;
 pub(crate) mod ticket;
@@ -32,6 +31,7 @@ pub use crate::term::Term;
 pub use crate::test_cluster::{Fate, TestCluster};
 pub(crate) use call::Skipped;
 pub use call::{COMMITS_MAX, Call, LOADS_MAX, READS_MAX};
+pub(crate) use definition::Phase;
 pub use definition::{Definition, Loss, State, StateClass};
 pub use function::{CachedPacket, Note, PacketFunction};
 pub use halt::{Halt, Reason, Refused};

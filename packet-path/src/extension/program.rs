@@ -93,6 +93,7 @@ pub(crate) trait Reader {
 pub(crate) enum Sight {
     Begins(&'static str),
     Remark(String),
+    Denies { number: usize, text: String },
     Ends { verdict: Verdict, asks: bool, before: FlowTuple, after: FlowTuple },
 }
 
@@ -118,6 +119,12 @@ pub(crate) struct PassOutput<'a> {
 }
 
 impl Program {
+    /// Returns the program of a chain that has only so many built-in functions.
+    pub(crate) fn of_built_in(count: usize) -> Self {
+        let root = Stage::Row((0..count).map(Stage::BuiltIn).collect());
+        Self { root, for_fragments: None, functions: Vec::new(), counters: Vec::new() }
+    }
+
     /// Returns the memory of all functions for one pipe.
     pub(crate) fn new_memory(&self) -> Box<[u64]> {
         vec![0; self.functions.last().map_or(0, |last| last.words.end)].into()

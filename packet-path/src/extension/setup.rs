@@ -1,6 +1,6 @@
 //! Builds the functions of a chain from their settings, and gives them their places.
 
-use super::definition::Definition;
+use super::definition::{Definition, Phase};
 use super::function::PacketFunction;
 use super::halt::Reason;
 use super::program::{Added, FUNCTIONS_MAX, Program, Stage};
@@ -52,8 +52,9 @@ pub struct Setup<'a> {
 #[derive(Debug, Default)]
 struct Parts {
     functions: Vec<Added>,
-    /// The place of each of these functions.
+    /// The place and the phase of each of these functions.
     places: Vec<Place>,
+    phases: Vec<Phase>,
     counters: Vec<Arc<CounterName>>,
 }
 
@@ -178,24 +179,30 @@ impl<'a> Setup<'a> {
         self.place(Place::Around(name), Box::new(function));
     }
 
+    /// Puts a part around the function that it belongs to.
+    pub(crate) fn wrap_whole(&mut self, function: impl PacketFunction) {
+        self.wrap(self.listed(), function);
+    }
+
     /// Puts a function around the chain and its wrappers, also those of other programs.
     pub(crate) fn wrap_all(&mut self, function: impl PacketFunction) {
         self.place(Place::Around(EDGE), Box::new(function));
     }
 
     fn place(&mut self, place: Place, function: Box<dyn PacketFunction>) {
-        let Parts { functions, places, .. } = self.parts;
+        let Parts { functions, places, phases, .. } = self.parts;
         let from = functions.last().map_or(0, |last| last.words.end);
         let words = from..from + function.memory_words();
         functions.push(Added { name: self.definition.name, function, words, has_tickets: false });
         places.push(place);
+        phases.push(self.definition.phase);
     }
 }
 
 impl Program {
     /// Builds the functions of a chain. Returns `None` if the built-in ones do all the work.
     ///
-    /// Functions are built in the order of the registry. A later wrapper lies around earlier ones.
+    /// Functions are built in the order of the registry. Their phases order the wrappers.
     pub(crate) fn build(
         config: &ChainConfig,
         built: &Chain,
@@ -259,7 +266,9 @@ impl Parts {
 
     fn wrapped(&self, name: &'static str, stage: Stage) -> Stage {
         let wrap = |inner, number| Stage::Added { number, inner: Some(Box::new(inner)) };
-        self.at(Place::Around(name)).fold(stage, wrap)
+        let mut wrappers: Vec<u8> = self.at(Place::Around(name)).collect();
+        wrappers.sort_by_key(|number| self.phases[usize::from(*number)]);
+        wrappers.into_iter().fold(stage, wrap)
     }
 
     fn at(&self, place: Place) -> impl Iterator<Item = u8> + '_ {

@@ -14,6 +14,8 @@
 //! same packet requests no more changes. So retransmissions, and packets that are sent again after
 //! a node failed, are harmless. Test: `any_packets_in_any_chain_keep_the_invariants`.
 
+#[doc(hidden)]
+pub mod decisions;
 mod earlier_paths;
 pub mod fragments;
 pub mod rules;
@@ -28,6 +30,7 @@ pub mod topology;
 #[doc(inline)]
 pub use earlier_paths::*;
 
+use crate::nf::decisions::Decisions;
 use crate::nf::state_key::KeyKind;
 use crate::packet::headers::tcp::flags::RST;
 use crate::packet::parsed::{Parsed, Transport};
@@ -141,6 +144,20 @@ pub trait NetworkFunction {
         state: Option<&Entry>,
         changes: &mut Changes,
     ) -> Verdict;
+
+    /// Does [`NetworkFunction::process`], and notes what a firewall or a balancer has decided.
+    #[doc(hidden)]
+    #[inline]
+    fn decide(
+        &self,
+        now: Time,
+        packet: &mut Packet<'_>,
+        state: Option<&Entry>,
+        changes: &mut Changes,
+        _decisions: &mut Decisions,
+    ) -> Verdict {
+        self.process(now, packet, state, changes)
+    }
 }
 
 #[cfg(test)]

@@ -33,6 +33,7 @@ pub use crate::packet::prefix::{Prefix, PrefixError};
 use core::fmt;
 use core::str::FromStr;
 pub(crate) use element::{Element, Kind};
+pub(crate) use list::RuleMatch;
 pub use list::{FullRule, RuleSet};
 use nearstate_placement::steering::ip_protocol::Named;
 use nearstate_placement::{FlowTuple, Side};

@@ -13,11 +13,12 @@
 use crate::counters::Event;
 use crate::frame::{BURST_MAX, Burst, Frame};
 use crate::nf::Packet;
+use crate::nf::decisions::Decisions;
 use crate::nf::rules::Point;
 use crate::packet::headers::tcp::flags::RST;
 use crate::packet::parsed::{Parsed, Transport};
 use crate::packet::{Verify, parse_verifying};
-use crate::pipe::extension::Position;
+use crate::pipe::extension::{Ending, Position};
 use crate::pipe::fast_path::{self, Lookup, ReadLog, rewrite_cached};
 use crate::pipe::flow_cache::NO_LINE;
 use crate::pipe::flow_order::stateless_key;
@@ -46,6 +47,7 @@ pub(super) struct Lane {
     /// Hash of `key`.
     pub(super) hash: KeyHash,
     pub(super) counted: Counted,
+    decisions: Decisions,
     verdict: Result<(), DropReason>,
     /// The translated flow, if the chain changed it.
     pub(super) translated: Option<FlowTuple>,
@@ -66,7 +68,9 @@ impl Lane {
         let tenant = chain.tenant();
         let Self { parsed, translated, .. } = self;
         *translated = None;
-        (self.counted, self.is_key_late) = (Counted::default(), false);
+        self.counted = Counted::default();
+        self.decisions = Decisions::NONE;
+        self.is_key_late = false;
         self.malformed = match parse_verifying(bytes, verify, parsed) {
             Ok(()) if frame.is_own => None,
             Ok(()) => chain.refuses_source(side, bytes, parsed),
@@ -125,6 +129,7 @@ impl Lanes {
             is_key_late: false,
             hash: KeyHash::UNKNOWN,
             counted: Counted::default(),
+            decisions: Decisions::NONE,
             verdict: Err(DropReason::ShortEthernet),
             translated: None,
         };
@@ -186,18 +191,18 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         self.end_gathering(now, out);
     }
 
-    /// Parses the packet of a lane by the entered chain.
+    /// Parses the packet of a lane by the chain of its tenant.
     #[inline(always)]
     fn prepare_lane(&mut self, at: usize, frame: &Frame) {
-        let Self { access, chain, lanes, flow_cache, kernel, tenants, .. } = self;
+        let Self { access, lanes, flow_cache, kernel, tenants, .. } = self;
         // The lookup has verified the checksums of a plain packet.
         let verify = (!lanes.lookups[at].is_plain).then_some(Verify::All);
-        lanes.lanes[at].prepare(frame, verify, chain, access);
+        lanes.lanes[at].prepare(frame, verify, &tenants.of(frame).chain, access);
         let Lane { malformed, parsed, .. } = &mut lanes.lanes[at];
         if let (None, Transport::Tcp { flags }) = (malformed, parsed.transport)
             && flags & RST != 0
         {
-            let tag = tenants.as_ref().map_or(CacheTag::NONE, |tenants| tenants.tag_of(frame));
+            let tag = if tenants.are_marked { tenants.tag_of(frame) } else { CacheTag::NONE };
             parsed.is_stray =
                 fast_path::is_unexpected_reset(frame, flow_cache, kernel.as_deref(), tag);
         }
@@ -207,11 +212,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     fn prepare(&mut self, frames: &Burst) {
         for (at, frame) in frames.iter().enumerate() {
             if self.lanes.lookups[at].line == NO_LINE {
-                self.enter_for(frame);
                 self.prepare_lane(at, frame);
             }
         }
-        let Self { access, chain, lanes, tenants, .. } = self;
+        let Self { access, lanes, tenants, .. } = self;
         let Lanes { lookups, lanes } = lanes;
         let all = || lookups.iter().zip(frames).enumerate();
         // By now the first prefetches are complete or nearly so.
@@ -221,11 +225,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 lane.hash = access.prefetch_entry(lane.slot, lane.hash);
             }
         }
-        if let Some(rules) = chain
-            .steered()
-            .filter(|_| tenants.as_ref().is_none_or(|it| it.is_empty()))
-            .and_then(|it| it.chain().firewall_rules())
-        {
+        let only = tenants.first.chain.steered().filter(|_| !tenants.has_further());
+        if let Some(rules) = only.and_then(|it| it.chain().firewall_rules()) {
             let unknown = all().filter(|(_, (lookup, _))| lookup.line == NO_LINE);
             let point = |at: usize, side| Point::of_flow(side, &lanes[at].parsed.tuple);
             rules.warm(unknown.map(|(at, (_, frame))| point(at, frame.side)));
@@ -247,14 +248,17 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             decided.valid_until = decided.valid_until.min(until);
             let Some(frame) = left.get(taken) else { break };
             let tail = out.tail_of(frame);
-            self.enter_for(frame);
-            let progress = match self.extension {
+            let progress = match self.tenants.of(frame).extension {
                 None => self.walk_lane(now, at + taken, frame, tail),
                 Some(_) => self.walk_extended_lane(now, at + taken, frame, tail, out),
             };
             match progress {
                 Progress::Decided { verdict: Err(reason), .. }
-                    if !self.settings.allows_drop(self.lanes.lanes[at + taken].slot, reason) =>
+                    if !self
+                        .tenants
+                        .of(frame)
+                        .settings
+                        .allows_drop(self.lanes.lanes[at + taken].slot, reason) =>
                 {
                     decided.stopped = Some(Progress::Stopped(Stop::SettingsUnchecked));
                     break;
@@ -277,7 +281,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Runs the packet of a lane through the chain.
     #[inline(never)]
     fn walk_lane(&mut self, now: Time, at: usize, frame: &Frame, tail: TailSize) -> Progress {
-        let Self { access, chain, counters, lanes, changes, parking, flow_order, .. } = self;
+        let Self { access, tenants, counters, lanes, changes, parking, flow_order, .. } = self;
+        let chain = &tenants.of(frame).chain;
         let lookup = &lanes.lookups[at];
         let lane = &mut lanes.lanes[at];
         if let Some(progress) = lane.without_chain() {
@@ -285,7 +290,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
         let tenant = chain.tenant();
         let token = parking.next_token();
-        let Lane { parsed, translated, slot, key: first, hash, counted, .. } = lane;
+        let Lane { parsed, translated, slot, key: first, hash, counted, decisions, .. } = lane;
         let bytes = frame.as_slice();
         let side = frame.side;
         let mut packet = Packet::new((bytes, side), parsed, tenant, translated);
@@ -293,7 +298,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let mut found_first = None;
         let mut hash = Some(*hash);
         let mut read_log = ReadLog::new(lookup.is_plain);
-        let start = Start { packet: &mut packet, stage: lane.first_stage, key: first.as_ref() };
+        let start =
+            Start { packet: &mut packet, stage: lane.first_stage, key: first.as_ref(), decisions };
         let progress = walk(chain, now, start, changes, |key, purpose, into| {
             if core::mem::take(&mut is_first) {
                 if first.is_none() {
@@ -391,17 +397,19 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Sends, queues or drops a packet that has passed the chain.
     #[inline]
     fn send_walked(&mut self, at: usize, mut frame: Frame, out: &mut impl Output) {
-        self.enter_for(&frame);
-        let Lane { parsed, translated, verdict, .. } = &self.lanes.lanes[at];
+        let Lane { ref parsed, ref translated, verdict, decisions, .. } = self.lanes.lanes[at];
+        let tenant = self.tenants.of(&frame);
         let sent =
-            verdict.and_then(|()| self.rewrite_frame(&mut frame, parsed, translated.as_ref()));
-        if self.extension.is_some() {
+            verdict.and_then(|()| tenant.rewrite_frame(&mut frame, parsed, translated.as_ref()));
+        if tenant.is_extended() || decisions.rule.is_some() {
             let tuple = parsed.tuple;
-            let Some(edited) =
-                self.conclude(Position::Lane(at), frame, &tuple, sent.map(drop), out)
-            else {
-                return;
+            let ending = Ending {
+                position: Position::Lane(at),
+                decisions,
+                tuple: &tuple,
+                end: sent.map(drop),
             };
+            let Some(edited) = self.conclude(ending, frame, out) else { return };
             frame = edited;
         }
         match sent {
@@ -444,11 +452,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     #[cold]
     fn prepare_again(&mut self, frames: &[Frame], from: usize, decided: usize) {
         for (at, frame) in (from..).zip(frames) {
-            self.enter_for(frame);
-            let Self { access, chain, lanes, flow_cache, .. } = self;
+            let Self { access, tenants, lanes, flow_cache, .. } = self;
             let line = core::mem::replace(&mut lanes.lookups[at].line, NO_LINE);
             let Some(cached) = flow_cache.sets().get(line) else { continue };
-            lanes.lanes[at].prepare_after_miss(frame, chain, access);
+            lanes.lanes[at].prepare_after_miss(frame, &tenants.of(frame).chain, access);
             if at < decided {
                 lanes.lanes[at].counted = cached.counted();
             }
@@ -465,14 +472,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         progress: Option<Progress>,
         out: &mut impl Output,
     ) {
-        self.enter_for(&frame);
         match self.lanes.lanes[lane].malformed {
             None => {
-                let Lane { parsed, slot, counted, .. } = self.lanes.lanes[lane];
-                let arrived = Arrived { frame, parsed, slot, counted, work: Work::Packet };
+                let Lane { parsed, slot, counted, decisions, .. } = self.lanes.lanes[lane];
+                let arrived =
+                    Arrived { frame, parsed, slot, counted, work: Work::Packet, decisions };
                 let Some(place) = self.park(now, arrived, out) else { return };
-                if let (Some(extension), Some(_)) = (&mut self.extension, &progress) {
-                    extension.park(lane, place);
+                if self.tenant_at(place).is_extended() && progress.is_some() {
+                    self.buffers.park(lane, place);
                 }
                 match progress {
                     None | Some(Progress::Stopped(Stop::SettingsUnchecked)) => {

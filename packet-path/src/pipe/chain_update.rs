@@ -1,14 +1,13 @@
-//! Replaces the chain of a running pipe.
+//! Replaces the chain of the first tenant of a running pipe.
 //!
 //! Another thread prepares the new chain and everything that takes long to create. The pipe takes
 //! it between two bursts, and gives the old chain back, so that it frees no memory.
 
 use crate::counters::Counters;
 use crate::frame::Mark;
-use crate::pipe::extension::Extension;
+use crate::pipe::extension::PassBuffers;
 use crate::pipe::flow_cache::{CacheLines, FlowCache};
-use crate::pipe::settings_check::SettingsCheck;
-use crate::pipe::tenants::TenantChainMaker;
+use crate::pipe::tenants::{TenantChain, TenantChainMaker};
 use crate::pipe::{Pipe, PipeSettings, Stages};
 use crate::state_access::StateAccess;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -18,9 +17,9 @@ use tokio::sync::Notify;
 /// A chain, and the parts of a pipe that belong to it.
 #[derive(Debug)]
 struct Parts<C> {
-    chain: C,
-    settings: SettingsCheck,
-    extension: Option<Box<Extension>>,
+    tenant: TenantChain<C>,
+    /// For an extended chain, which must not find the notes of the former one.
+    buffers: Option<PassBuffers>,
     /// A new flow cache, if decisions of the old chain may be wrong.
     flow_cache: Option<FlowCache>,
 }
@@ -62,13 +61,11 @@ impl<C: Stages> ChainUpdates<C> {
     /// Gives the pipe a new chain, which must leave open flows in their slots. `keeps_decisions`
     /// says whether the new chain treats all packets of known flows like the old one.
     pub fn put(&self, chain: C, keeps_decisions: bool) {
-        let (version, slots) = chain.settings_version();
-        let settings = SettingsCheck::new(version, slots);
-
-        let extension = Extension::new(&chain, &self.counters, &self.pipe);
+        let tenant = TenantChain::of_default(chain, &self.counters, &self.pipe);
+        let buffers = tenant.is_extended().then(|| PassBuffers::new(&self.pipe));
         // Cached flows name the key that orders their packets, and such chains use another one.
-        let was_extended = self.is_extended.swap(extension.is_some(), Ordering::Relaxed);
-        let keeps_decisions = keeps_decisions && was_extended == extension.is_some();
+        let was_extended = self.is_extended.swap(tenant.is_extended(), Ordering::Relaxed);
+        let keeps_decisions = keeps_decisions && was_extended == tenant.is_extended();
         let mut flow_cache =
             (!keeps_decisions).then(|| FlowCache::new(self.pipe.shortcuts, self.pipe.seed));
         let mut parts = self.parts();
@@ -77,7 +74,7 @@ impl<C: Stages> ChainUpdates<C> {
         {
             flow_cache = flow_cache.or(skipped.flow_cache);
         }
-        *parts = Some(Parts { chain, settings, extension, flow_cache });
+        *parts = Some(Parts { tenant, buffers, flow_cache });
         self.is_waiting.store(true, Ordering::Release);
     }
 
@@ -107,35 +104,27 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Returns the chain.
     #[must_use]
     pub const fn chain(&self) -> &C {
-        &self.chain
+        &self.tenants.first.chain
     }
 
     /// Takes a new chain, if there is one. Must be called between bursts. Returns whether the chain
     /// has changed.
     #[inline]
     pub fn take_update(&mut self) -> bool {
-        self.updates.is_waiting.load(Ordering::Relaxed) && self.exchange_chain()
+        self.updates.is_waiting.load(Ordering::Relaxed) && self.take_parts()
     }
 
     #[cold]
-    fn exchange_chain(&mut self) -> bool {
-        self.enter(Mark::CLUSTER);
+    fn take_parts(&mut self) -> bool {
         let updates = self.updates.clone();
         // The other thread has the lock only for a moment. The next round tries again.
         let Ok(mut parts) = updates.parts.try_lock() else { return false };
         let Some(new) = parts.as_mut() else { return false };
-        core::mem::swap(&mut self.chain, &mut new.chain);
-        core::mem::swap(&mut self.settings, &mut new.settings);
-        core::mem::swap(&mut self.extension, &mut new.extension);
-        if let (Some(extension), Some(old)) = (&mut self.extension, &new.extension) {
-            extension.inherit(old);
+        if let Some(buffers) = &mut new.buffers {
+            self.buffers.renew_notes(buffers);
         }
-        self.has_loaded |= self.extension.as_ref().is_some_and(|it| it.has_local_memory());
-        let has_tenants = self.tenants.is_some();
-        self.parking.forget_chain(|_, it| {
-            let is_own = !has_tenants || it.frame.mark().tenant == Mark::CLUSTER;
-            is_own.then(|| self.chain.slot(it.frame.side, &it.parsed.tuple))
-        });
+        core::mem::swap(&mut new.tenant.counts, &mut self.tenants.first.counts);
+        self.exchange_chain(Mark::CLUSTER, &mut new.tenant);
         if let Some(flow_cache) = &mut new.flow_cache {
             self.flow_cache.clear_with(flow_cache);
             self.kernel.iter_mut().for_each(|kernel| kernel.begin_epoch());

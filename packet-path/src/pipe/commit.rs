@@ -26,7 +26,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let kept_destination = || {
             let to = arrived.parsed.tuple.destination.address;
             let is_first = *transactions == 0 && arrived.work == Work::Packet;
-            self.chain.steered().filter(|it| is_first && it.chain().keeps_destination(&to))?;
+            let chain = self.tenants.of(&arrived.frame).chain.steered();
+            chain.filter(|it| is_first && it.chain().keeps_destination(&to))?;
             Some(to)
         };
         // The later segments of a connection only change its entries, and need no lookup.
@@ -46,7 +47,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     pub(super) fn choose(&mut self, now: Time, place: u32) -> Option<End> {
         let tuple = self.parking.get_mut(place).arrived.parsed.tuple;
         for number in 0.. {
-            let Some(candidate) = self.chain.candidate(&tuple, number) else { break };
+            let Some(candidate) = self.tenant_at(place).chain.candidate(&tuple, number) else {
+                break;
+            };
             match self.read_record(now, place, candidate.rival()) {
                 Ok((Some(_), _)) => {}
                 Ok((None, _)) => {
@@ -63,18 +66,18 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Returns `None` if the packet stays parked.
     #[inline(always)]
     pub(super) fn commit(&mut self, now: Time, place: u32) -> Option<End> {
-        if self.tenants.is_some() && !self.admits_changes(now, place) {
+        if self.tenants.are_marked && !self.admits_changes(now, place) {
             return Some(End::Drop(DropReason::QuotaReached));
         }
         match self.check_settings(now, place) {
             Look::IsNewest(condition) => self.require_settings(condition),
             Look::Undecided(end) => return end,
         }
-        if let Some(extension) = &mut self.extension {
-            extension.pass(Position::Parked(place)).is_submitted = true;
+        if self.tenant_at(place).is_extended() {
+            self.buffers.pass(Position::Parked(place)).is_submitted = true;
         }
         let end = self.submit(now, place);
-        if self.tenants.is_some() {
+        if self.tenants.are_marked {
             self.parking.get_mut(place).note_submission();
         }
         end
@@ -97,7 +100,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     ) -> Option<End> {
         let token = self.parking.token_of(place);
         let parked = self.parking.get_mut(place);
-        if parked.transactions >= parked.arrived.work.transactions_max(self.extension.is_some()) {
+        let extension = self.tenants.of(&parked.arrived.frame).extension.as_ref();
+        if parked.transactions >= parked.arrived.work.transactions_max(extension.is_some()) {
             return Some(End::Drop(DropReason::Contention));
         }
         let serial = self.serial + 1;
@@ -108,8 +112,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 take.dice = self.dice.roll();
             }
         }
-        let submitted = match self.extension.as_ref().filter(|_| has_edit).and_then(|it| it.edit())
-        {
+        let submitted = match extension.filter(|_| has_edit).and_then(|it| it.edit()) {
             Some(edit) => self.access.submit_large(now, token, &self.changes, edit),
             None => self.access.submit(now, token, &self.changes),
         };

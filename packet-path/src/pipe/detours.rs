@@ -60,10 +60,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     ) {
         let has_ways = router.detours().is_some_and(|table| table.has_ways(now));
         let mut staying = Staying::new();
-        self.enter(Mark::CLUSTER);
         for mut frame in burst.take() {
             let tail = tails.size_of(&frame);
-            if self.tenant_of(&frame) != Mark::CLUSTER {
+            if self.tenants.id_of(&frame) != Mark::CLUSTER {
                 // Tenants read at replicas and owners.
             } else if router.is_detoured(&frame) {
                 self.counters.add_extra(ExtraEvent::DetoursReceived, 1 + u64::from(tail.segments));
@@ -94,14 +93,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Err(DropReason::Fragment) => {
                 let first =
                     parse_fragment(frame.as_slice()).ok().filter(|it| it.piece.is_first())?;
-                let slot = self.chain.slot(frame.side, &first.parsed.tuple);
+                let slot = self.chain().slot(frame.side, &first.parsed.tuple);
                 *self.last_fragments.of(slot) = now;
                 staying.push(slot);
                 return None;
             }
             Err(_) => return None,
         };
-        let slot = self.chain.slot(frame.side, &parsed.tuple);
+        let slot = self.chain().slot(frame.side, &parsed.tuple);
         let detour = router.detours()?.detour(now, slot, frame.side)?;
         let last_fragment = *self.last_fragments.of(slot);
         let keeps_order = now < detour.since.max(last_fragment).plus_ms(ORDER_WAIT_MS);
@@ -116,9 +115,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if self.flow_order.is_empty() {
             return false;
         }
-        let (tenant, mut translated) = (self.chain.tenant(), None);
+        let tenant = self.chain().tenant();
+        let mut translated = None;
         let packet = Packet::new((frame.as_slice(), frame.side), parsed, tenant, &mut translated);
-        let first = self.chain.first_key(&packet).1;
+        let first = self.chain().first_key(&packet).1;
         let mut keys = first.into_iter().chain([stateless_key(tenant, &parsed.tuple)]);
         keys.any(|key| self.flow_order.is_claimed(&key))
     }

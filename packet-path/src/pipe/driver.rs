@@ -264,7 +264,7 @@ struct Driver<S, C> {
     drops: Arc<DropLog>,
 }
 
-impl<S: StateAccess, C: Stages> Driver<S, C> {
+impl<S: StateAccess, C: Stages + 'static> Driver<S, C> {
     fn new(pipe: Pipe<S, C>, wires: Wires, sibling: Sibling, stop: Arc<AtomicBool>) -> Self {
         let Wires { port, router, forwarding } = wires;
         let announcer = sibling.announcer().clone();

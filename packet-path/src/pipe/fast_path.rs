@@ -20,7 +20,7 @@ use crate::pipe::cached_flow::{
 use crate::pipe::flow_cache::{FlowCache, Home, NO_LINE, Sets};
 use crate::pipe::flow_order::stateless_key;
 use crate::pipe::kernel_offers::NUMBER_IN_KERNEL;
-use crate::pipe::tenants::Tenants;
+use crate::pipe::tenants::{TenantChain, Tenants};
 use crate::pipe::walk::Purpose;
 use crate::pipe::{Output, Pipe, Stages};
 use crate::state_access::StateAccess;
@@ -157,16 +157,12 @@ fn key_at(frame: &Frame, ether_type: u16, ip: usize, seed: u64) -> Option<(Cache
 
 /// The packets that their cache entries have decided.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Taken {
-    pub(super) count: usize,
+struct Taken {
+    count: usize,
     /// The earliest end of their leases.
-    pub(super) valid_until: Time,
+    valid_until: Time,
     /// A bit for each watcher that has let the next packet pass.
-    pub(super) passed: u32,
-}
-
-impl Taken {
-    pub(super) const NONE: Self = Self { count: 0, valid_until: Time(u64::MAX), passed: 0 };
+    passed: u32,
 }
 
 /// The reads of a packet in the chain, from which a cache entry can be made.
@@ -198,8 +194,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Looks up all packets of a burst. Returns whether any of them has no cache entry.
     #[inline]
     pub(super) fn look_up_flows(&mut self, frames: &Burst) -> bool {
-        self.enter(Mark::CLUSTER);
-        let Self { access, flow_cache, lanes, extension, tenants, .. } = self;
+        let Self { access, flow_cache, lanes, buffers, tenants, .. } = self;
         if flow_cache.is_none() {
             return true;
         }
@@ -207,15 +202,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         flow_cache.store_pending();
         let sets = flow_cache.sets();
         let lookups = &mut lanes.lookups[..frames.len()];
-        match tenants {
-            None => begin_all(lookups, frames, &sets),
-            Some(tenants) => begin_all_of(tenants, lookups, frames, &sets),
+        match tenants.are_marked {
+            false => begin_all(lookups, frames, &sets),
+            true => begin_all_of(tenants, lookups, frames, &sets),
         }
         guess_all(lookups, &sets);
-        if let Some(extension) = extension {
-            extension.buffers.prepare_notes(lookups, &sets);
-        }
-        if let Some(buffers) = tenants.as_deref_mut().and_then(Tenants::idle_buffers) {
+        if tenants.has_extension() {
             buffers.prepare_notes(lookups, &sets);
         }
         confirm_all(lookups, &sets, access)
@@ -231,34 +223,31 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         from: usize,
         out: &impl Output,
     ) -> (usize, Time) {
-        let Taken { count, valid_until, passed } = match (&self.tenants, &self.extension) {
-            (None, None) => self.take_cached::<false>(now, frames, from, out),
-            (None, Some(_)) => self.take_cached::<true>(now, frames, from, out),
-            (Some(_), _) => self.take_cached_of_tenants(now, frames, from, out),
+        let Taken { count, valid_until, passed } = match self.tenants.has_extension() {
+            false => self.take_cached::<false>(now, frames, from, out),
+            true => self.take_cached::<true>(now, frames, from, out),
         };
         if let Some(frame) = frames.get(count)
             && core::mem::replace(&mut self.lanes.lookups[from + count].line, NO_LINE) != NO_LINE
         {
             // The entry is no longer valid or a watcher objects, so the packet is parsed.
-            self.enter_for(frame);
-            self.lanes.lanes[from + count].prepare_after_miss(frame, &self.chain, &self.access);
-            if let Some(extension) = &mut self.extension {
-                extension.passed_cached = passed;
-            }
+            let chain = &self.tenants.of(frame).chain;
+            self.lanes.lanes[from + count].prepare_after_miss(frame, chain, &self.access);
+            self.buffers.passed_cached = passed;
         }
         (count, valid_until)
     }
 
     /// Has two copies, so that the loop of built-in chains knows nothing of watchers.
     #[inline(never)]
-    pub(super) fn take_cached<const MAY_WATCH: bool>(
+    fn take_cached<const MAY_WATCH: bool>(
         &mut self,
         now: Time,
         frames: &[Frame],
         from: usize,
         out: &impl Output,
     ) -> Taken {
-        let Self { access, counters, lanes, flow_order, flow_cache, extension, .. } = self;
+        let Self { access, counters, lanes, flow_order, flow_cache, tenants, buffers, .. } = self;
         let (lines, addresses) = flow_cache.lines_mut();
         let mut taken = 0_usize;
         let mut all_until = Time(u64::MAX);
@@ -275,11 +264,18 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             // Watchers come first: entries must not count a packet that a watcher keeps from them.
             if MAY_WATCH
                 && cached.is_watched()
-                && let Some(extension) = extension
+                && let Some(extension) = &mut tenants.of_mut(frame).extension
                 && !(is_served(cached, addresses, lookup, frame)
                     && match cached.ticket() {
                         Some(ticket) => extension.pays(ticket, size, &mut passed),
-                        None => extension.passes_watchers(now, lookup, frame, tail, &mut passed),
+                        None => extension.passes_watchers(
+                            buffers,
+                            now,
+                            lookup,
+                            frame,
+                            tail,
+                            &mut passed,
+                        ),
                     })
             {
                 break;
@@ -317,7 +313,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         tail: TailSize,
         read_log: &ReadLog,
     ) {
-        let Self { access, chain, lanes, flow_order, flow_cache, .. } = self;
+        let Self { access, tenants, lanes, flow_order, flow_cache, buffers, .. } = self;
+        let TenantChain { chain, extension, .. } = tenants.of(frame);
         let lookup = &lanes.lookups[at];
         let from = &lanes.lanes[at].parsed.tuple;
         let to = lanes.lanes[at].translated.as_ref().unwrap_or(from);
@@ -330,7 +327,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let entries: Option<ArrayVec<(Spot, Purpose), SPOTS_MAX>> =
             read_log.reads.iter().map(find).collect();
         let Some(entries) = entries else { return };
-        let key_group = match read_log.reads.first().filter(|_| self.extension.is_none()) {
+        let key_group = match read_log.reads.first().filter(|_| extension.is_none()) {
             Some((key, ..)) => flow_order.group(key),
             None => flow_order.group(&stateless_key(chain.tenant(), from)),
         };
@@ -338,8 +335,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let next_number = is_tcp.then(|| next_number(frame, lookup, tail));
         let new_flow = NewFlow { key_group, entries: &entries, from, to, next_number };
         if let Some(mut entry) = new_flow.encode(lookup.key) {
-            if let Some(extension) = &mut self.extension {
-                extension.keep_notes(at, &mut entry);
+            if let Some(extension) = extension {
+                extension.keep_notes(buffers, at, &mut entry);
             }
             flow_cache.insert_later(entry);
         }
@@ -359,7 +356,12 @@ fn begin_all(lookups: &mut [Lookup], frames: &[Frame], sets: &Sets<'_>) {
 
 /// Does the same for the frames of tenants.
 #[inline(never)]
-fn begin_all_of(tenants: &Tenants, lookups: &mut [Lookup], frames: &[Frame], sets: &Sets<'_>) {
+fn begin_all_of(
+    tenants: &Tenants<impl Stages>,
+    lookups: &mut [Lookup],
+    frames: &[Frame],
+    sets: &Sets<'_>,
+) {
     for (lookup, frame) in lookups.iter_mut().zip(frames) {
         lookup.begin(frame, tenants.tag_of(frame), sets);
     }

@@ -38,7 +38,7 @@ use crate::packet::parsed::Parsed;
 use crate::packet::rewrite;
 use crate::packet::translation;
 use crate::pipe::parking::{Answer, Arrived, Parked, Phase};
-use crate::pipe::walk::{Counted, Progress, Stop};
+use crate::pipe::walk::{Progress, Stop};
 use crate::pipe::{COMMIT_GIVE_UP_NS, End, Output, Pipe, Stages};
 use crate::state_access::{ReadAnswer, StateAccess};
 use crate::verdict::DropReason;
@@ -262,19 +262,20 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Err(reason) => return self.send_or_drop(frame, Err(reason), out),
         };
         let side = frame.side;
-        if let Some(reason) = self.chain.refuses_source(side, frame.as_slice(), &parsed) {
+        let chain = &self.tenants.of(&frame).chain;
+        if let Some(reason) = chain.refuses_source(side, frame.as_slice(), &parsed) {
             return self.send_or_drop(frame, Err(reason), out);
         }
-        if self.chain.ends_fragment(side, frame.as_slice(), &parsed) {
+        if chain.ends_fragment(side, frame.as_slice(), &parsed) {
             let reason = translation::refuses_piece(frame.as_slice(), &parsed);
             return self.send_or_drop(frame, Err(reason.unwrap_or(DropReason::Fragment)), out);
         }
-        let name = self.chain.fragment_names().name(self.chain.tenant(), side, &datagram);
+        let name = chain.fragment_names().name(chain.tenant(), side, &datagram);
         let ports = (parsed.tuple.source.port, parsed.tuple.destination.port);
         let info = FragmentInfo { side, name, datagram, piece, ports };
         let work = if piece.is_first() { Work::FirstFragment } else { Work::JoinRecord };
-        let slot = self.chain.slot(side, &parsed.tuple);
-        let arrived = Arrived { frame, parsed, slot, counted: Counted::default(), work };
+        let slot = chain.slot(side, &parsed.tuple);
+        let arrived = Arrived::new(frame, parsed, slot, work);
         let Some(place) = self.park_fragment(now, arrived, info, out) else { return };
         if work == Work::JoinRecord && self.queues_in_flow(now, place, name.name) {
             return;
@@ -318,14 +319,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let side = arrived.frame.side;
         let tuple = self.translated.unwrap_or(arrived.parsed.tuple);
         // A hairpin first runs through the chain again, as if from outside.
-        if self.chain.turns_round(side, &tuple) {
+        if self.tenant_at(place).chain.turns_round(side, &tuple) {
             return false;
         }
         let fragment = self.fragment_mut(place);
         let info = fragment.info;
         let departs = Departs { tuple, is_turned: side != info.side };
         fragment.opening = Some(Opening { ports: info.ports, departs });
-        let slot = self.chain.slot(info.side, &info.datagram.tuple);
+        let slot = self.tenant_at(place).chain.slot(info.side, &info.datagram.tuple);
         let parked = self.parking.get_mut(place);
         (parked.arrived.work, parked.arrived.slot) = (Work::JoinRecord, slot);
         parked.transactions = 0;
@@ -344,7 +345,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let fragment = *self.fragment_mut(place);
         let tuple = self.parking.get_mut(place).arrived.parsed.tuple;
         let FragmentInfo { name, datagram, piece, .. } = &fragment.info;
-        let key = fragments::record_key(self.chain.tenant(), name.name);
+        let key = fragments::record_key(self.tenant_at(place).chain.tenant(), name.name);
         if self.gathers(place, &key) {
             return (Progress::Stopped(Stop::BurstNotOver), tuple);
         }
@@ -354,7 +355,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         };
         let opening = fragment.opening.as_ref();
         let joined = fragment.joined.as_ref();
-        let joining = Joining { datagram, piece, opening, joined, prefix: self.chain.prefix() };
+        let prefix = self.tenant_at(place).chain.prefix();
+        let joining = Joining { datagram, piece, opening, joined, prefix };
         // An incomplete record of this pipe is newer than any in the table.
         let own = self.parked_fragments.records.get(now, name.name);
         let is_own = own.is_some_and(|value| !Record::decode(&value).is_complete());
@@ -411,8 +413,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         name: u64,
         is_over: bool,
     ) -> Result<bool, Stop> {
+        let tenant = self.tenant_at(place).chain.tenant();
         let parked = self.parking.get_mut(place);
-        let tenant = self.chain.tenant();
         let slot = parked.arrived.slot;
         let is_contended = parked.transactions >= FIRST_LIST_TRIES;
         let keys = [
@@ -453,7 +455,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     fn with_room(&mut self, now: Time, place: u32, list: List) -> Result<Option<List>, Stop> {
         let Some(oldest) = list.oldest_if_full() else { return Ok(Some(list)) };
         // A list is not updated when a record expires.
-        let key = fragments::record_key(self.chain.tenant(), oldest);
+        let key = fragments::record_key(self.tenant_at(place).chain.tenant(), oldest);
         let (record, _) = self.read_record(now, place, &key)?;
         let is_over = |entry: &Entry| Record::decode(&entry.value).is_complete();
         if record.as_ref().is_some_and(|entry| !is_over(entry)) {

@@ -55,7 +55,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         frames: &mut Burst,
         out: &mut impl Output,
     ) {
-        if self.tenants.is_some() {
+        if self.tenants.are_marked {
             frames.iter_mut().for_each(|frame| frame.set_mark(Mark::of(Mark::CLUSTER)));
         }
         let kernel = self.kernel.take();
@@ -72,8 +72,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         from: usize,
         out: &impl Output,
     ) {
-        let has_tenants = self.tenants.is_some();
-        let Self { access, flow_cache, lanes, kernel: Some(kernel), .. } = self else { return };
+        let Self { access, flow_cache, lanes, tenants, kernel: Some(kernel), .. } = self else {
+            return;
+        };
         let (lines, addresses) = flow_cache.lines_mut();
         for (lookup, frame) in lanes.lookups[from..].iter().zip(frames) {
             let Some(line) = lines.get_mut(lookup.line) else { continue };
@@ -91,7 +92,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             let translate = |headers: &mut Frame| {
                 cached.apply(headers, lookup.ip, || &addresses[lookup.line]);
             };
-            let tenant = if has_tenants { frame.mark().tenant } else { Mark::CLUSTER };
+            let tenant = tenants.id_of(frame);
             let sent = Sent { tenant, frame, tail: out.tail_of(frame), reads };
             if kernel.offer(sent, translate) && cached.is_numbered() {
                 set_next_number(line, NUMBER_IN_KERNEL);

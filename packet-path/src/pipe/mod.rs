@@ -79,15 +79,14 @@ use crate::extension::Refused;
 use crate::frame::{BURST_MAX, Frame};
 use crate::kernel_path::FlowWriter;
 use crate::nf::Changes;
-use crate::packet::parsed::Parsed;
 use crate::pipe::burst::Lanes;
-use crate::pipe::extension::Extension;
+use crate::pipe::extension::PassBuffers;
 use crate::pipe::flow_cache::FlowCache;
 use crate::pipe::flow_order::FlowOrder;
 use crate::pipe::fragments::{EarlyFragments, FragmentInfo, ParkedFragments};
 use crate::pipe::parking::Parking;
 use crate::pipe::pcp_requests::PcpRequests;
-use crate::pipe::settings_check::SettingsCheck;
+use crate::pipe::tenants::{TenantChain, Tenants};
 use crate::state::cluster::STORE_PATIENCE_MS;
 use crate::state_access::{Completion, StateAccess};
 use crate::tail::TailSize;
@@ -209,7 +208,7 @@ enum End {
 #[derive(Debug)]
 pub struct Pipe<S, C = SteeredChain> {
     access: S,
-    chain: C,
+    tenants: Tenants<C>,
     client: u64,
     /// Number of transactions sent.
     serial: u64,
@@ -219,7 +218,8 @@ pub struct Pipe<S, C = SteeredChain> {
     flow_cache: FlowCache,
     /// Gives flows of the cache to the kernel path, if the node has one.
     kernel: Option<Box<FlowWriter>>,
-    extension: Option<Box<Extension>>,
+    /// Empty until a tenant has an extension.
+    buffers: PassBuffers,
     /// Whether a chain of this pipe has had functions that load large values.
     has_loaded: bool,
     /// Changes that the current packet requests.
@@ -238,12 +238,9 @@ pub struct Pipe<S, C = SteeredChain> {
     early: EarlyFragments,
     parked_fragments: ParkedFragments,
     pcp_requests: PcpRequests,
-    settings: SettingsCheck,
     updates: Arc<ChainUpdates<C>>,
     sweep_at: Option<Time>,
     last_fragments: detours::LastFragments,
-    /// `chain`, `extension` and `settings` are those of the entered tenant.
-    tenants: Option<Box<tenants::Tenants>>,
 }
 
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
@@ -251,16 +248,18 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     pub fn new(chain: C, access: S, settings: PipeSettings) -> Self {
         let places = settings.parked_max;
         let cached_flows = if chain.is_steady() { settings.shortcuts } else { 0 };
-        let (version, slots) = chain.settings_version();
         let counters = Arc::<Counters>::default();
-        let extension = Extension::new(&chain, &counters, &settings);
+        let first = TenantChain::of_default(chain, &counters, &settings);
         let used = PipeSettings { shortcuts: cached_flows, ..settings };
-        let updates = ChainUpdates::new(used, counters.clone(), extension.is_some());
+        let updates = ChainUpdates::new(used, counters.clone(), first.is_extended());
         Self {
             access,
-            has_loaded: extension.as_ref().is_some_and(|it| it.has_local_memory()),
-            extension,
-            chain,
+            has_loaded: first.extension.as_ref().is_some_and(|it| it.has_local_memory()),
+            buffers: match first.is_extended() {
+                true => PassBuffers::new(&settings),
+                false => PassBuffers::default(),
+            },
+            tenants: Tenants::new(first),
             client: settings.client,
             serial: 0,
             dice: PortDice::new(settings.seed, settings.client),
@@ -279,11 +278,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             early: EarlyFragments::new(places),
             parked_fragments: ParkedFragments::new(places),
             pcp_requests: PcpRequests::new(places),
-            settings: SettingsCheck::new(version, slots),
             updates: Arc::new(updates),
             sweep_at: None,
             last_fragments: detours::LastFragments::new(),
-            tenants: None,
         }
     }
 
@@ -363,22 +360,6 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// have taken effect. That does no harm, because the packets have not left.
     pub fn on_end(&mut self) {
         (0..self.parking.len()).for_each(|_| self.counters.add_drop(DropReason::StoreUnavailable));
-    }
-
-    /// Rewrites a frame and moves it to the other side. Returns whether it is a hairpin.
-    #[inline]
-    fn rewrite_frame(
-        &self,
-        frame: &mut Frame,
-        parsed: &Parsed,
-        translated: Option<&FlowTuple>,
-    ) -> Result<bool, DropReason> {
-        if let Some(tuple) = translated {
-            self.chain.rewrite(frame, parsed, tuple)?;
-        }
-        let side = frame.side;
-        frame.side = side.opposite();
-        Ok(self.chain.turns_round(side, translated.unwrap_or(&parsed.tuple)))
     }
 
     /// Sends a packet that is not parked, at the latest at the given time, or drops it.

@@ -7,6 +7,7 @@
 
 use crate::extension::READS_MAX;
 use crate::frame::Frame;
+use crate::nf::decisions::Decisions;
 use crate::packet::parsed::Parsed;
 use crate::pipe::fragments::Work;
 use crate::pipe::settings_check::MarkerNeed;
@@ -51,6 +52,15 @@ pub(super) struct Arrived {
     pub(super) slot: SlotId,
     pub(super) counted: Counted,
     pub(super) work: Work,
+    /// Those of its last pass through the plain loop.
+    pub(super) decisions: Decisions,
+}
+
+impl Arrived {
+    /// Returns a packet that has not passed the chain yet.
+    pub(super) fn new(frame: Frame, parsed: Parsed, slot: SlotId, work: Work) -> Self {
+        Self { frame, parsed, slot, counted: Counted::default(), work, decisions: Decisions::NONE }
+    }
 }
 
 /// How far a packet is with a new flow, for the quota and the usage of its tenant.
@@ -320,6 +330,7 @@ impl Parking {
             let Some(parked) = &mut it.parked else { continue };
             let Some(slot) = slot_of(place, &parked.arrived) else { continue };
             parked.first_stage = None;
+            parked.arrived.decisions = Decisions::NONE;
             // Services, backends and forwards decide on slots.
             if matches!(parked.arrived.work, Work::Packet | Work::FirstFragment) {
                 parked.move_to(slot);
@@ -416,6 +427,7 @@ mod tests {
             marked_version: 0,
             marker: MarkerNeed::Required,
             arrived: Arrived {
+                decisions: Decisions::NONE,
                 frame: Frame::new(),
                 parsed: Parsed::BLANK,
                 slot: SlotId(0),

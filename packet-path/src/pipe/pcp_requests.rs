@@ -23,7 +23,7 @@ use crate::packet::parsed::{Parsed, Transport};
 use crate::packet::{self, Verify};
 use crate::pipe::fragments::Work;
 use crate::pipe::parking::Arrived;
-use crate::pipe::walk::{Counted, Progress, Stop};
+use crate::pipe::walk::{Progress, Stop};
 use crate::pipe::{End, Output, Pipe, Stages};
 use crate::state_access::StateAccess;
 use crate::verdict::DropReason;
@@ -77,24 +77,22 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     pub fn on_pcp_request(&mut self, now: Time, frame: Frame, out: &mut impl Output) {
         self.counters.add(Event::PacketsIn, 1);
         self.counters.add(Event::Questions, 1);
-        self.enter_for(&frame);
         let (parsed, received) = match self.parse_pcp_request(&frame) {
             Ok(read) => read,
             Err(reason) => return self.send_or_drop(frame, Err(reason), out),
         };
         let PcpRequests { requests, count_max } = &self.pcp_requests;
-        let tenant = self.tenant_of(&frame);
+        let tenant = self.tenants.id_of(&frame);
         let is_own = |it: &&ParkedRequest| {
-            self.tenant_of(&self.parking.get(it.place).arrived.frame) == tenant
+            self.tenants.id_of(&self.parking.get(it.place).arrived.frame) == tenant
         };
         // A tenant leaves the others as many places as it has.
-        let own = if self.tenants.is_some() { requests.iter().filter(is_own).count() } else { 0 };
+        let own = if self.tenants.are_marked { requests.iter().filter(is_own).count() } else { 0 };
         if requests.len() + own >= *count_max {
             return self.send_or_drop(frame, Err(DropReason::ParkingFull), out);
         }
-        let slot = self.chain.slot(frame.side, &parsed.tuple);
-        let arrived =
-            Arrived { frame, parsed, slot, counted: Counted::default(), work: Work::PcpRequest };
+        let slot = self.tenants.of(&frame).chain.slot(frame.side, &parsed.tuple);
+        let arrived = Arrived::new(frame, parsed, slot, Work::PcpRequest);
         let Some(place) = self.park(now, arrived, out) else { return };
         let reply = (0, Reply::Done(0, None));
         let wall_s = out.wall_s();
@@ -119,10 +117,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     ) -> Result<(Parsed, Result<Request, ErrorCode>), DropReason> {
         let bytes = frame.as_slice();
         let parsed = packet::parse_with(bytes, Verify::All)?;
-        if let Some(reason) = self.chain.refuses_source(frame.side, bytes, &parsed) {
+        let chain = &self.tenants.of(frame).chain;
+        if let Some(reason) = chain.refuses_source(frame.side, bytes, &parsed) {
             return Err(reason);
         }
-        if parsed.transport != Transport::Udp || self.chain.pcp().is_none() {
+        if parsed.transport != Transport::Udp || chain.pcp().is_none() {
             return Err(DropReason::ToRouter);
         }
         let datagram = UdpDatagram::new_unchecked(&bytes[parsed.transport_at.into()..]);
@@ -147,7 +146,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let arrived = &self.parking.get_mut(place).arrived;
         let slot = arrived.slot;
         let host = arrived.parsed.tuple.source.address;
-        let tenant = self.chain.tenant();
+        let tenant = self.tenants.of(&arrived.frame).chain.tenant();
         // All requests of a slot read this key first, so they are processed in order.
         let clock = state_key::pcp_clock(tenant, slot);
         let (clock, clock_until) = self.read_record(now, place, &clock)?;
@@ -161,7 +160,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Some(ask) => self.read_record(now, place, &ask.key())?,
             None => (None, clock_until),
         };
-        let Self { chain, changes, .. } = self;
+        let chain = &self.tenants.of(&self.parking.get(place).arrived.frame).chain;
+        let changes = &mut self.changes;
         changes.clear();
         let moment = Moment::read((tenant, slot), clock.as_ref(), wall_s, changes);
         let reply = match (received, ask, chain.pcp()) {

@@ -12,11 +12,11 @@ use crate::extension::Refused;
 use crate::frame::Frame;
 use crate::nf::Packet;
 use crate::packet::{self, Verify};
-use crate::pipe::extension::Position;
+use crate::pipe::extension::{Ending, Position};
 use crate::pipe::fragments::{self, FragmentInfo, Work};
 use crate::pipe::parking::{Answer, Arrived, FlowCount, Parked, Phase};
 use crate::pipe::settings_check::{DropCheck, MarkerNeed};
-use crate::pipe::walk::{Counted, Progress, Start, Stop, walk};
+use crate::pipe::walk::{Progress, Start, Stop, walk};
 use crate::pipe::{
     End, GIVE_UP_NS, LEASES_OVER_MAX, Output, Pipe, QUICK_TRIES, QUICK_TRY_NS, SLOW_TRY_NS,
     SWEEP_NS, Stages,
@@ -70,8 +70,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             self.sweep_at = Some(now.plus_ns(SWEEP_NS));
         }
         let parked_before = self.parking.parked_total();
+        let tenant = self.tenants.of(&arrived.frame);
         let parked = Parked {
-            marked_version: self.settings.marked_version(arrived.slot),
+            marked_version: tenant.settings.marked_version(arrived.slot),
             marker: MarkerNeed::Required,
             arrived,
             first_key: None,
@@ -86,8 +87,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             parked_before,
         };
         let place = self.parking.insert(parked, shard);
-        if let Some(extension) = &mut self.extension {
-            extension.clear(Position::Parked(place));
+        if tenant.is_extended() {
+            self.buffers.clear(Position::Parked(place));
         }
         self.counters.note_parked(self.parking.len());
         Some(place)
@@ -103,35 +104,46 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         out: &mut impl Output,
     ) {
         self.counters.add(Event::Hairpins, 1);
-        self.enter_for(&frame);
         let parsed = match info {
             None => packet::parse_with(frame.as_slice(), Verify::Headers),
             Some(_) => packet::parse_fragment(frame.as_slice()).map(|fragment| fragment.parsed),
         };
         match parsed {
             Ok(parsed) => {
-                let slot = self.chain.slot(frame.side, &parsed.tuple);
+                let slot = self.tenants.of(&frame).chain.slot(frame.side, &parsed.tuple);
                 // The packet is counted again, because it uses other entries on its way in.
                 let work = if info.is_some() { Work::FirstFragment } else { Work::Packet };
-                let arrived = Arrived { frame, parsed, slot, counted: Counted::default(), work };
+                let arrived = Arrived::new(frame, parsed, slot, work);
                 let place = match info {
                     None => self.park(now, arrived, out),
                     Some(info) => self.park_fragment(now, arrived, info, out),
                 };
-                if let (Some(extension), Some(place)) = (&mut self.extension, place) {
-                    extension.pass(Position::Parked(place)).lasting.is_hairpin = true;
+                let Some(place) = place else { return };
+                if self.tenant_at(place).is_extended() {
+                    self.buffers.pass(Position::Parked(place)).lasting.is_hairpin = true;
                 }
                 // Its first pass has counted its flow.
-                place.iter().for_each(|it| self.parking.get_mut(*it).flow = FlowCount::Counted);
-                self.ready.extend(place);
+                self.parking.get_mut(place).flow = FlowCount::Counted;
+                self.ready.push_back(place);
             }
             Err(reason) => self.send_or_drop(frame, Err(reason), out),
         }
     }
 
-    /// Rejects a hairpin. Its sender is inside, so its reset needs the translation of an answer.
-    #[cold]
-    pub(super) fn reject_hairpin(&mut self, mut frame: Frame, why: Refused, out: &mut impl Output) {
+    /// Drops a packet for a function. The sender of a hairpin is inside, so its reset needs the
+    /// translation of an answer.
+    #[inline(never)]
+    pub(super) fn refuse(
+        &mut self,
+        is_hairpin: bool,
+        mut frame: Frame,
+        why: Refused,
+        out: &mut impl Output,
+    ) {
+        self.counters.add_drop(why.class);
+        if !(is_hairpin && why.tells_sender) {
+            return out.refused(frame, why);
+        }
         if out.tail_of(&frame).segments > 0 || packet::reset::answer(&mut frame) != Some(true) {
             return out.refused(frame, Refused { tells_sender: false, ..why });
         }
@@ -192,8 +204,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let Some(place) = place.filter(|at| is_committing(self.parking.get_mut(*at).phase)) else {
             return self.counters.add(Event::StaleCompletions, 1);
         };
-        if self.tenants.is_some() {
-            self.enter_at(place);
+        if self.tenants.are_marked {
             self.meter_flow(place, matches!(outcome, Ok(Outcome::Committed(_))));
         }
         let (parked, mut answers) = self.parking.both_mut(place);
@@ -203,11 +214,13 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         // Earlier reads are outdated, whatever the outcome.
         answers.clear();
         let work = parked.arrived.work;
-        let contended = parked.transactions >= work.transactions_max(self.extension.is_some());
+        let has_rule = parked.arrived.decisions.rule.is_some();
+        let is_extended = self.tenants.of(&parked.arrived.frame).is_extended();
+        let contended = parked.transactions >= work.transactions_max(is_extended);
         if work == Work::JoinRecord {
             self.note_outcome(place, matches!(outcome, Ok(Outcome::Committed(_))));
         }
-        if self.extension.is_some() && outcome.is_ok_and(|it| self.tell_functions(place, it)) {
+        if is_extended && outcome.is_ok_and(|it| self.tell_functions(place, it)) {
             return self.resume(now, place, out);
         }
         match outcome {
@@ -216,12 +229,15 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 if work == Work::PcpRequest {
                     self.note_committed(place);
                 }
+                if has_rule {
+                    self.count_opening(place);
+                }
                 self.resume(now, place, out);
             }
             Ok(Outcome::ConditionFailed(_)) => {
                 self.counters.add(Event::ConditionsFailed, 1);
                 let slot = self.parking.get_mut(place).arrived.slot;
-                self.settings.forget(slot);
+                self.tenant_at_mut(place).settings.forget(slot);
                 if contended {
                     self.end(now, place, DropReason::Contention, out);
                 } else {
@@ -288,7 +304,6 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Runs a parked packet through the chain again. Returns `None` if it stays parked.
     #[inline(always)]
     fn process(&mut self, now: Time, place: u32, out: &mut impl Output) -> Option<End> {
-        self.enter_at(place);
         self.process_within(LEASES_OVER_MAX, now, place, out)
     }
 
@@ -352,8 +367,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     #[inline(always)]
     fn walk_parked(&mut self, now: Time, place: u32, out: &impl Output) -> Progress {
         self.translated = None;
-        match self.parking.get_mut(place).arrived.work {
-            Work::Packet | Work::FirstFragment if self.extension.is_none() => {}
+        let arrived = &self.parking.get(place).arrived;
+        let tenant = self.tenants.of(&arrived.frame);
+        match arrived.work {
+            Work::Packet | Work::FirstFragment if !tenant.is_extended() => {}
             Work::Packet | Work::FirstFragment => {
                 return self.walk_extended_parked(now, place, out);
             }
@@ -364,22 +381,22 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             }
             Work::PcpRequest => return self.process_pcp_request(now, place),
         }
-        let Self { access, chain, counters, changes, parking, flow_order, translated, .. } = self;
+        let Self { access, counters, changes, parking, flow_order, translated, .. } = self;
+        let chain = &tenant.chain;
         let token = parking.token_of(place);
         let parked_total = parking.parked_total();
         let (parked, answers) = parking.both_mut(place);
         let Parked { arrived, first_key, first_stage, hash, parked_before, .. } = parked;
-        let Arrived { frame, parsed, slot, counted, .. } = arrived;
+        let Arrived { frame, parsed, slot, counted, decisions, .. } = arrived;
         let slot = *slot;
         let side = frame.side;
         let bytes = frame.as_slice();
-        let tenant = chain.tenant();
-        let mut packet = Packet::new((bytes, side), parsed, tenant, translated);
+        let mut packet = Packet::new((bytes, side), parsed, chain.tenant(), translated);
         let ((stage, first), mut hash) = match first_stage {
             Some(stage) => ((usize::from(*stage), *first_key), *hash),
             None => (chain.first_key(&packet), KeyHash::UNKNOWN),
         };
-        let start = Start { packet: &mut packet, stage, key: first.as_ref() };
+        let start = Start { packet: &mut packet, stage, key: first.as_ref(), decisions };
         walk(chain, now, start, changes, |key, purpose, into| {
             if first_key.is_none() {
                 *first_key = Some(*key);
@@ -500,18 +517,18 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if work == Work::PcpRequest {
             return self.send_pcp_reply(place, frame, parsed, end, out);
         }
+        let tenant = self.tenants.of(&frame);
         let (sent, valid_until) = match end {
             End::Leave(until) => {
-                (self.rewrite_frame(&mut frame, parsed, self.translated.as_ref()), until)
+                (tenant.rewrite_frame(&mut frame, parsed, self.translated.as_ref()), until)
             }
             End::Drop(reason) => (Err(reason), Time(0)),
         };
-        if self.extension.is_some() {
+        let decisions = arrived.decisions;
+        if tenant.is_extended() || decisions.rule.is_some() {
             let position = Position::Parked(place);
-            let Some(edited) = self.conclude(position, frame, &parsed.tuple, sent.map(drop), out)
-            else {
-                return;
-            };
+            let ending = Ending { position, decisions, tuple: &parsed.tuple, end: sent.map(drop) };
+            let Some(edited) = self.conclude(ending, frame, out) else { return };
             frame = edited;
         }
         match (sent, &fragment) {
@@ -519,14 +536,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 fragments::finish_frame(&mut frame, parsed, fragment);
             }
             (Ok(true), _) => return self.hairpins.push_back((frame, fragment.map(|it| it.info))),
-            // Only a hairpin comes from outside with an address of the chain as its source.
             (Err(class), _)
                 if class.tells_sender()
-                    && self.chain.turns_round(frame.side.opposite(), &parsed.tuple.reversed()) =>
+                    && self.tenants.of(&frame).is_hairpin(frame.side, &parsed.tuple) =>
             {
-                self.counters.add_drop(class);
                 let why = Refused { class, reason: None, tells_sender: true };
-                return self.reject_hairpin(frame, why, out);
+                return self.refuse(true, frame, why, out);
             }
             _ => {}
         }

@@ -18,6 +18,7 @@
 //! there by an older one. Test: `no_flow_is_judged_by_old_settings_after_new_ones`.
 
 use crate::counters::Event;
+use crate::nf::decisions::Decisions;
 use crate::nf::{settings_marker, state_key};
 use crate::pipe::fragments::Work;
 use crate::pipe::walk::Progress;
@@ -154,17 +155,19 @@ pub(super) enum DropCheck {
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Looks whether a parked packet may be dropped for this reason.
     pub(super) fn check_drop(&mut self, now: Time, place: u32, reason: DropReason) -> DropCheck {
-        if !self.settings.needs_marker(reason) {
+        let settings = &self.tenant_at(place).settings;
+        let version = settings.version;
+        if !settings.needs_marker(reason) {
             return DropCheck::Allowed;
         }
         if let Look::Undecided(end) = self.check_settings(now, place) {
             return DropCheck::Undecided(end);
         }
         let (parked, mut answers) = self.parking.both_mut(place);
-        if parked.marked_version == self.settings.version {
+        if parked.marked_version == version {
             return DropCheck::Allowed;
         }
-        parked.marked_version = self.settings.version;
+        parked.marked_version = version;
         answers.clear();
         DropCheck::ReadAgain
     }
@@ -176,13 +179,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let arrived = &self.parking.get_mut(place).arrived;
         let slot = arrived.slot;
         let is_record = arrived.work == Work::JoinRecord;
-        let Some(known) = self.settings.markers.get(self.settings.index(slot)).copied() else {
+        let settings = &self.tenants.of(&arrived.frame).settings;
+        let Some(known) = settings.markers.get(settings.index(slot)).copied() else {
             return Look::IsNewest(None);
         };
         if is_record || mutant::is(Mutant::KeepsOldSettings) {
             return Look::IsNewest(None);
         }
-        let key = state_key::settings_of(TenantId(self.settings.tenant), slot);
+        let key = state_key::settings_of(TenantId(settings.tenant), slot);
         match known {
             Marker::Absent => Look::IsNewest(Some(Condition::Absent(key))),
             Marker::Own(version) => Look::IsNewest(Some(Condition::Version(key, version))),
@@ -200,7 +204,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     fn judge_marker(&mut self, now: Time, place: u32, key: Key, entry: Option<Entry>) -> Look {
         let slot = self.parking.get_mut(place).arrived.slot;
-        let ours = self.settings.version;
+        let ours = self.tenant_at(place).settings.version;
         let found = entry.as_ref().map_or(FIRST, |entry| settings_marker::decode(&entry.value));
         if found > ours {
             self.counters.add(Event::WaitsForSettings, 1);
@@ -212,9 +216,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Some(entry) => Condition::Version(key, entry.version),
         };
         if found == ours {
-            let at = self.settings.index(slot);
-            self.settings.markers[at] =
-                entry.map_or(Marker::Absent, |entry| Marker::Own(entry.version));
+            let settings = &mut self.tenant_at_mut(place).settings;
+            let at = settings.index(slot);
+            settings.markers[at] = entry.map_or(Marker::Absent, |entry| Marker::Own(entry.version));
             return Look::IsNewest(Some(condition));
         }
         let is_of_entry = |condition: &Condition| matches!(condition, Condition::Version(..));
@@ -226,6 +230,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             (_, true) => *need = MarkerNeed::Wanted,
             (_, false) => *need = MarkerNeed::Required,
         }
+        // This commit opens no flow, so no rule may count it.
+        self.parking.get_mut(place).arrived.decisions = Decisions::NONE;
         self.changes.clear();
         self.changes.conditions.push(condition);
         self.changes.writes.push(Write::put(key, settings_marker::encode(ours)));

@@ -37,12 +37,6 @@ pub trait Stages {
         None
     }
 
-    /// Does the same for a pipe that exchanges it for the chains of tenants.
-    #[doc(hidden)]
-    fn steered_mut(&mut self) -> Option<&mut SteeredChain> {
-        None
-    }
-
     /// Returns the tenant of the packets.
     fn tenant(&self) -> TenantId;
 
@@ -185,10 +179,6 @@ impl Stages for SteeredChain {
     }
 
     fn steered(&self) -> Option<&SteeredChain> {
-        Some(self)
-    }
-
-    fn steered_mut(&mut self) -> Option<&mut SteeredChain> {
         Some(self)
     }
 

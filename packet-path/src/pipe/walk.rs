@@ -5,6 +5,7 @@
 //! **Invariant:** A packet is counted once at each entry that it keeps alive, however often it is
 //! processed. Test: `delays_do_not_change_the_verdicts`.
 
+use crate::nf::decisions::Decisions;
 use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::pipe::{STAGES_MAX, Stages};
 use crate::verdict::{DropReason, Verdict};
@@ -84,6 +85,7 @@ pub(super) struct Start<'a, 'p> {
     pub(super) packet: &'a mut Packet<'p>,
     pub(super) stage: usize,
     pub(super) key: Option<&'a Key>,
+    pub(super) decisions: &'a mut Decisions,
 }
 
 /// Runs a packet through the chain. `read` reads an entry into the given buffer and returns whether
@@ -92,11 +94,12 @@ pub(super) struct Start<'a, 'p> {
 pub(super) fn walk<C: Stages>(
     chain: &C,
     now: Time,
-    Start { packet, stage: first_stage, key: first }: Start<'_, '_>,
+    Start { packet, stage: first_stage, key: first, decisions }: Start<'_, '_>,
     changes: &mut Changes,
     mut read: impl FnMut(&Key, Purpose, &mut Entry) -> Result<(bool, Time), Stop>,
 ) -> Progress {
     changes.clear();
+    *decisions = Decisions::NONE;
     let mut valid_until = Time(u64::MAX);
     let mut entry = Entry::BLANK;
     for stage in 0..STAGES_MAX {
@@ -123,7 +126,7 @@ pub(super) fn walk<C: Stages>(
                 }
             }
         };
-        match function.process(now, packet, is_there.then_some(&entry), changes) {
+        match function.decide(now, packet, is_there.then_some(&entry), changes, decisions) {
             Verdict::Forward => {}
             Verdict::Commit if changes.is_empty() => {
                 debug_assert!(false, "a commit is of something");

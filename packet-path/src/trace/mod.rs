@@ -6,7 +6,7 @@
 //! would wait for a commit, the commit is simulated, so the trace also shows the packet that leaves
 //! afterwards.
 
-mod extended;
+mod passes;
 mod router_steps;
 mod simulated_commit;
 mod tenant_steps;
@@ -15,13 +15,13 @@ mod text;
 pub use router_steps::TraceRouter;
 pub use tenant_steps::TracedTenant;
 
-use crate::chain::{Chain, Function};
+use crate::chain::Chain;
+use crate::extension::Program;
 use crate::extension::pass::Pass;
 use crate::frame::Frame;
 use crate::functions::entry_words::entry_words;
+use crate::nf::Changes;
 use crate::nf::fragments::{self, Decision, FragmentNames, Joining};
-use crate::nf::rules::{Action, Point, RuleSet};
-use crate::nf::{Changes, NetworkFunction};
 use crate::packet;
 use crate::packet::fragment::{Datagram, Fragment, Piece};
 use crate::packet::headers::ethernet::MacAddress;
@@ -316,10 +316,9 @@ fn trace_checked(
             return records;
         }
     }
-    let passed = match chain.program() {
-        Some(program) => tracer.follow_program(program, fragment.is_some(), store, &mut records),
-        None => tracer.follow(store, &mut records),
-    };
+    let plain = Program::of_built_in(chain.len());
+    let program = chain.program().map_or(&plain, |program| program);
+    let passed = tracer.follow_program(program, fragment.is_some(), store, &mut records);
     let Some(Passed { tuple, after_commit, pass }) = passed else { return records };
     match tracer.rewritten(tuple, &pass) {
         Err(reason) => records.push(TraceRecord::Dropped(reason)),
@@ -363,28 +362,7 @@ struct Passed {
     pass: Pass,
 }
 
-/// Returns a line with the rule that denies a new flow, if one does.
-fn denial_words(rules: &RuleSet, side: Side, tuple: &FlowTuple) -> Option<String> {
-    let at = rules.position(&Point::of_flow(side, tuple))?;
-    let rule = Some(&rules.all()[at]).filter(|rule| rule.action == Action::Deny)?;
-    let text = rule.plain.as_ref().map_or_else(|| rule.text().to_owned(), ToString::to_string);
-    Some(format!("\n  rule    number {}: {text}", at + 1))
-}
-
 impl PacketTracer<'_> {
-    /// Follows a packet through built-in functions. Returns `None` if it is dropped or waits.
-    fn follow(&self, store: &mut dyn TraceStore, records: &mut Vec<TraceRecord>) -> Option<Passed> {
-        let mut changes = Changes::default();
-        let tuple = self.walk(&mut changes, store, records)?;
-        let mut passed = Passed { tuple, after_commit: None, pass: Pass::default() };
-        if !changes.is_empty() {
-            let committed = self.commit(&changes, store, records)?;
-            passed.tuple = self.walk_after_commit(&committed, store)?;
-            passed.after_commit = Some(committed.allocated());
-        }
-        Some(passed)
-    }
-
     /// Requests the first mapping without ports that no other host has.
     fn choose(
         &self,
@@ -395,60 +373,6 @@ impl PacketTracer<'_> {
         let mut is_taken =
             |key: &Key| store.read(self.slot, key).is_some_and(|it| it.entry.is_some());
         self.chain.choose(self.steering, tuple, &mut is_taken, changes)
-    }
-
-    /// Runs all functions. Returns the translated flow, or `None` if the packet is dropped or
-    /// waits.
-    fn walk(
-        &self,
-        changes: &mut Changes,
-        store: &mut dyn TraceStore,
-        records: &mut Vec<TraceRecord>,
-    ) -> Option<FlowTuple> {
-        let mut translation = None;
-        let mut packet = self.chain.packet(self.side, self.frame, self.parsed, &mut translation);
-        let of = self.chain.len();
-        for stage in 0..of {
-            let function = self.chain.function(self.side, stage)?;
-            records.push(TraceRecord::Step { number: stage + 1, of, function: function.name() });
-            let mut entry = None;
-            if let Some(key) = function.key(&packet) {
-                let found = store.read(self.slot, &key);
-                entry = found.and_then(|found| found.entry);
-                let mut meaning = entry_words(&key, entry.as_ref().map(|entry| &entry.value));
-                if let (Function::Firewall(firewall), None) = (function, entry) {
-                    meaning.extend(denial_words(firewall.rules(), packet.side, packet.tuple()));
-                }
-                records.push(TraceRecord::Read { key, found, meaning });
-                if found.is_none() {
-                    records.push(TraceRecord::Waits);
-                    return None;
-                }
-            }
-            let before = *packet.tuple();
-            let writes = changes.writes.len();
-            let verdict = function.process(self.now, &mut packet, entry.as_ref(), changes);
-            let after = *packet.tuple();
-            let translated = (after != before).then_some((before, after));
-            let asks = changes.writes.len() > writes;
-            records.push(TraceRecord::Spoken { verdict, changes: asks, translated });
-            match verdict {
-                Verdict::Forward => {}
-                Verdict::Commit => break,
-                Verdict::Choose => {
-                    if let Err(reason) = self.choose(&after, changes, store) {
-                        records.push(TraceRecord::Dropped(reason));
-                        return None;
-                    }
-                    break;
-                }
-                Verdict::Drop(reason) => {
-                    records.push(TraceRecord::Dropped(reason));
-                    return None;
-                }
-            }
-        }
-        Some(*packet.tuple())
     }
 
     /// Records the requested changes and returns the simulated commit. Returns `None` if the owner
@@ -483,22 +407,6 @@ impl PacketTracer<'_> {
         };
         records.push(TraceRecord::Commits);
         Some(SimulatedCommit::new(self.chain, self.slot, changes, taken))
-    }
-
-    /// Runs the chain again on the state after the simulated commit.
-    fn walk_after_commit(
-        &self,
-        committed: &SimulatedCommit,
-        store: &mut dyn TraceStore,
-    ) -> Option<FlowTuple> {
-        let mut read_committed = |slot, key: &Key| {
-            let found = store.read(slot, key)?;
-            Some(Found { entry: committed.entry(key, found.entry), ..found })
-        };
-        let mut changes = Changes::default();
-        let tuple = self.walk(&mut changes, &mut Reads(&mut read_committed), &mut Vec::new())?;
-        // The chain requests nothing more, except if it refuses the example port.
-        changes.is_empty().then_some(tuple)
     }
 
     /// Sends the packet through the router, if there is one.

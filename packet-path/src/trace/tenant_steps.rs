@@ -1,7 +1,7 @@
 //! The trace of a tenant's packet: its label, its access list, its chain if it needs one, and its
 //! way with labels and next hop.
 
-use super::extended::NO_KEY;
+use super::passes::NO_KEY;
 use super::{ChainTracer, Departure, TraceRecord, TraceRouter, TraceStore, parse, received};
 use crate::config::tenant::{Policer, Tenant};
 use crate::frame::{Frame, FramePool, Mark};

@@ -1,6 +1,6 @@
 //! Text for the records of a trace: one line or more each.
 
-use super::extended::NO_KEY;
+use super::passes::NO_KEY;
 use super::{Departure, TraceRecord, router_steps};
 use crate::nf::state_key::words as key_words;
 use crate::packet::fragment::{Datagram, Piece, UNIT_BYTES};

@@ -68,10 +68,12 @@ struct Update {
 impl Update {
     /// Returns what another thread should free.
     fn apply(self, Edge { router, pipe, pool, .. }: &mut Edge<'_>) -> impl Send + use<> {
-        let Self { directory, own, buffers, mut retag, removed, puts } = self;
+        let Self { directory, own, mut buffers, mut retag, removed, puts } = self;
         pipe.serve_tenants(&own);
         router.set_directory(directory, &own);
-        buffers.into_iter().for_each(|buffers| pipe.set_pass_buffers(buffers));
+        if let Some(buffers) = &mut buffers {
+            pipe.offer_pass_buffers(buffers);
+        }
         for id in removed {
             router.remove_tenant(id);
             pipe.remove_tenant(id);
@@ -84,7 +86,7 @@ impl Update {
             }
             former
         };
-        (puts.into_iter().filter_map(put).collect::<Vec<_>>(), retag)
+        (puts.into_iter().filter_map(put).collect::<Vec<_>>(), retag, buffers)
     }
 }
 

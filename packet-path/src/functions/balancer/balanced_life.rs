@@ -144,6 +144,12 @@ impl Turn {
         Some(Self { sender, other })
     }
 
+    /// Whether a client's segment ends the handshake.
+    #[inline]
+    pub(crate) fn establishes(self) -> bool {
+        self.other == Some(ESTABLISHED)
+    }
+
     /// Requests the change. `entry` is that of the sender, and has the key `own`.
     pub(crate) fn request(
         self,

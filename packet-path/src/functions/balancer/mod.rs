@@ -19,7 +19,7 @@ pub(super) mod source_nat;
 mod tests;
 pub mod verdicts;
 
-use crate::extension::{Definition, Loss, Term};
+use crate::extension::{Definition, Loss, Phase, Term};
 
 const BACKEND_DOWN: Term = Term::new(
     "backend-down",
@@ -37,6 +37,7 @@ pub(super) static SELECTOR: Definition = Definition::new(
     "Chooses backends by their health, their connections, or the client's address.",
     selector::build,
 )
+.in_phase(Phase::Rules)
 .part_of("load-balancer")
 .reasons(&[BACKEND_DOWN, SERVICE_DOWN, BACKEND_TAKEN])
 .losses(&[

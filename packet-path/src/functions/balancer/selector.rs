@@ -10,7 +10,6 @@ use super::choice::Candidates;
 use super::{BACKEND_DOWN, BACKEND_TAKEN, SERVICE_DOWN, settings};
 use crate::chain::Function;
 use crate::config::chain::{BalancingMethod, ServiceConfig};
-use crate::extension::shared_changes::append;
 use crate::extension::{Call, Halt, PacketFunction, Reason, SettingsError, Setup};
 use crate::functions::balancer::balanced_life::{self, Turn};
 use crate::functions::balancer::load_balancer::entries::{Chosen, ClientFlow, REVISION_WORD};
@@ -60,7 +59,7 @@ pub(super) fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
         }
     }
     if !selector.policies.is_empty() {
-        setup.wrap("load-balancer", selector);
+        setup.wrap_whole(selector);
     }
     Ok(())
 }
@@ -219,12 +218,14 @@ impl Request<'_> {
         let revision = self.table.standings[number].health().revision;
         let chosen =
             Chosen { backend, segment: self.segment, epoch: self.balancer.epoch(), revision };
-        append(call.chain_changes(), |changes| {
-            self.flow.open(chosen, old, self.balancer.timeouts(), changes);
+        let step = call.request(|changes| {
+            let step = self.flow.open(chosen, old, self.balancer.timeouts(), changes);
             if self.policy.shares_backends {
                 changes.conditions.push(Condition::Absent(self.flow.reply_key(backend)));
             }
+            step
         })?;
+        call.decisions().balancing = Some(step);
         call.packet_mut().tuple_mut().destination = backend;
         Ok(())
     }
@@ -244,10 +245,9 @@ impl Request<'_> {
     }
 
     fn hash(&self) -> u64 {
-        let key = self.balancer.hash_key();
         match self.policy.method.keeps_clients() {
-            true => siphash(key, &self.flow.client.address.octets()),
-            false => siphash(key, &self.flow.to_bytes()),
+            true => siphash(self.balancer.hash_key(), &self.flow.client.address.octets()),
+            false => self.balancer.hash_of(self.flow),
         }
     }
 

@@ -16,12 +16,15 @@ pub(super) mod hosts;
 mod tests;
 
 use crate::chain::Function;
-use crate::extension::{Call, Definition, Halt, PacketFunction, SettingsError, Setup, Skipped};
+use crate::extension::{
+    Call, Definition, Halt, PacketFunction, Phase, SettingsError, Setup, Skipped,
+};
 use crate::nf::state_key;
 use nearstate_placement::{Affinity, Balanced, FlowTuple, Side};
 
 pub(super) static BRANCHES: Definition =
     Definition::new("branches", "Selects the NAT or the load balancer for each packet.", build)
+        .in_phase(Phase::Steering)
         .part_of("load-balancer");
 
 fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {

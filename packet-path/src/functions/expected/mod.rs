@@ -249,7 +249,7 @@ pub(super) fn pass_chain(call: &mut Call<'_>) -> Result<Option<FlowTuple>, Halt>
         Side::Inside => call.packet().parsed.tuple,
         Side::Outside => call.tuple(),
     };
-    Ok(call.chain_changes().is_empty().then_some(flow))
+    Ok((!call.has_requests()).then_some(flow))
 }
 
 fn count_key(expectation: &Key) -> Key {

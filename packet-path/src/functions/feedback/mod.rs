@@ -25,16 +25,15 @@ mod stopwatches;
 mod tests;
 
 use crate::chain::Chain;
-use crate::extension::{Call, Definition, Halt, Loss, PacketFunction, SettingsError, Setup};
+use crate::extension::{Call, Definition, Halt, Loss, PacketFunction, Phase, SettingsError, Setup};
 use crate::functions::balancer::load_balancer::segment;
 use crate::functions::balancer::verdicts::BackendId;
-use crate::nf::state_key::KeyKind;
+use crate::nf::decisions::{BalancerStep, Decisions};
 use crate::packet::headers::tcp::Segment;
 use decision::{Action, Decision, Subject};
 use gate::Gate;
 use nearstate_placement::system::records::Records;
 use nearstate_placement::{FlowTuple, Side};
-use nearstate_store::Condition;
 use sensors::Sensors;
 use settings::Settings;
 use signals::Signals;
@@ -45,6 +44,7 @@ pub(super) static FEEDBACK: Definition = Definition::new(
     "Lowers the weights of bad backends, and limits or blocks bad clients, for a time.",
     build,
 )
+.in_phase(Phase::Observation)
 .states(&[gate::RATE])
 .reasons(&[gate::BLOCKED, gate::LIMITED])
 .losses(&[
@@ -179,23 +179,16 @@ impl PacketFunction for Feedback {
         if ended.is_err_and(|halt| halt.dropped_as().is_some()) {
             return ended;
         }
-        if ended.is_ok() && call.chain_changes().is_empty() {
+        let Decisions { opens_flow, balancing, .. } = *call.decisions();
+        if ended.is_ok() && !call.has_requests() {
             self.sensors.note_leaving(call, &arrived);
         } else if is_inbound && !is_syn {
-            if opens_flow(call) {
+            if opens_flow || balancing == Some(BalancerStep::Opens) {
                 self.admit(call, &arrived)?;
-            } else if sensors::ends_handshake(call) {
+            } else if balancing == Some(BalancerStep::Establishes) {
                 *call.memo() |= memo::ESTABLISHES;
             }
         }
         ended
     }
-}
-
-/// Whether the firewall or the balancer requests the first entry of a flow.
-fn opens_flow(call: &mut Call<'_>) -> bool {
-    call.chain_changes().conditions.iter().any(|condition| {
-        let Condition::Absent(key) = condition else { return false };
-        matches!(KeyKind::of(key), Some(KeyKind::Firewall | KeyKind::Balance))
-    })
 }

@@ -9,15 +9,14 @@ use super::signals::{BackendSignals, ClientKey, Signals, Times};
 use super::stopwatches::Stopwatches;
 use crate::config::chain::ServiceConfig;
 use crate::extension::Call;
-use crate::functions::balancer::load_balancer::{Choice, Phase, segment};
+use crate::functions::balancer::load_balancer::segment;
 use crate::functions::balancer::verdicts::BackendId;
-use crate::nf::state_key::KeyKind;
 use crate::packet::headers::tcp::Segment;
 use crate::packet::parsed::Transport;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use nearstate_placement::{FlowTuple, Side};
+use nearstate_store::Endpoint;
 use nearstate_store::splitmix::mix;
-use nearstate_store::{Endpoint, Write};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
@@ -238,13 +237,4 @@ impl Sighting<'_> {
         }
         (self.segment == Some(Segment::Fin)).then_some(ClientEvent::Proven)
     }
-}
-
-/// Whether the balancer requests to note that the packet has ended its client's handshake.
-pub(super) fn ends_handshake(call: &mut Call<'_>) -> bool {
-    call.tcp().is_some()
-        && call.chain_changes().writes.iter().any(|write| {
-            let Write::Put { key, value, .. } = write else { return false };
-            key.kind() == KeyKind::BalanceReply as u8 && Choice::decode(value).phase == Phase::Plain
-        })
 }

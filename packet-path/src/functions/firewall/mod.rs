@@ -19,45 +19,33 @@
 //!
 //! A firewall that is added to a running cluster can adopt open flows: it then creates state in the
 //! middle of a connection, if the packet comes from inside or another function has translated it.
-//!
-//! ```text
-//! byte  0       1          2      3        4        5       6      8             16        48
-//!       state   opened by  side   called   before   stray   mark   rule epoch    windows   counts
-//!       1       1          1      1        1        1       2      8, LE         32        16
-//!
-//! state      1 to 7: TCP, numbers of TcpState; 16: any other
-//! opened by  0: the key's endpoint a (the smaller), 1: endpoint b
-//! side       0: opened from inside, 1: from outside
-//! called     1: opened from outside to the inside host's own address, past every NAT
-//! before     after a reset: the state before it; release 0.2.0 writes 0
-//! stray      after a reset: 1 if all resets so far had wrong sequence numbers
-//! mark       1 if the flow needs no more reassembly or inspection
-//! windows    zero, unless the window checks follow the connection
-//! ```
 
+mod entry;
 pub(crate) mod guards;
+mod icmp_answers;
 pub(crate) mod rule_outcomes;
 pub mod tcp_state;
 #[cfg(test)]
 mod tests;
 
+pub use entry::{Flow, FlowState};
+pub(crate) use entry::{
+    RELEASED, WindowWords, aborted, describe, is_half_open, rewrite, windows, with_windows,
+};
+
 use crate::functions::firewall::tcp_state::{Segment, Step, TcpState, after_reset, step};
-use crate::nf::rules::{Action, RuleSet};
+use crate::nf::decisions::Decisions;
+use crate::nf::rules::{Action, RuleMatch, RuleSet};
 use crate::nf::state_key;
 use crate::nf::timeouts::Timeouts;
 use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::packet::headers::udp;
 use crate::packet::parsed::{IpVersion, Transport};
 use crate::verdict::{DropReason, Verdict};
+use entry::{Reset, is_from_high};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::mutant::{self, Mutant};
 use nearstate_store::{Condition, Entry, Fill, Key, Time, Value, Write};
-
-/// The state number of flows without TCP.
-const OPEN: u8 = 16;
-
-/// The bit of the first word by which reassembly marks a flow that needs it no more.
-pub(crate) const RELEASED: u64 = 1 << 48;
 
 /// Protocol number of Encapsulating Security Payload.
 const ESP: u8 = 50;
@@ -67,144 +55,6 @@ const AH: u8 = 51;
 const HIP: u8 = 139;
 /// The UDP ports for the key exchange of IPsec.
 const IKE_PORTS: [u16; 2] = [500, 4500];
-
-/// The state of a flow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FlowState {
-    /// A TCP connection.
-    Tcp(TcpState),
-    /// Another protocol, which has no states.
-    Open,
-}
-
-/// The value of a flow's entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Flow {
-    /// The flow's state.
-    pub state: FlowState,
-    /// Whether the larger endpoint of the key opened the flow. Otherwise the smaller one did.
-    pub opened_by_high: bool,
-    /// The side that the opening packet came from.
-    pub opened_from: Side,
-    /// Whether the opening packet came from outside and went to the inside host's own address.
-    pub by_own_address: bool,
-    /// The epoch of the rules that allowed the flow.
-    pub rule_epoch: u64,
-}
-
-impl Flow {
-    /// Encodes this flow as the value of an entry.
-    #[must_use]
-    pub fn encode(self) -> Value {
-        let state = match self.state {
-            FlowState::Tcp(state) => state as u8,
-            FlowState::Open => OPEN,
-        };
-        let side = match self.opened_from {
-            Side::Inside => 0,
-            Side::Outside => 1,
-        };
-        let mut value = Value::ZERO;
-        let called = u8::from(self.by_own_address);
-        let head = [state, u8::from(self.opened_by_high), side, called, 0, 0, 0, 0];
-        value.0[0] = u64::from_le_bytes(head);
-        value.0[1] = self.rule_epoch;
-        value
-    }
-
-    /// Decodes a value of [`Flow::encode`]. Returns `None` for any other value.
-    #[must_use]
-    pub fn decode(value: &Value) -> Option<Self> {
-        let [state, opened_by, side, called, ..] = value.0[0].to_le_bytes();
-        let state = match state {
-            OPEN => FlowState::Open,
-            number => FlowState::Tcp(TcpState::from_number(number)?),
-        };
-        let opened_from = match side {
-            0 => Side::Inside,
-            1 => Side::Outside,
-            _ => return None,
-        };
-        let opened_by_high = match opened_by {
-            0 => false,
-            1 => true,
-            _ => return None,
-        };
-        let by_own_address = called == 1;
-        Some(Self { state, opened_by_high, opened_from, by_own_address, rule_epoch: value.0[1] })
-    }
-
-    /// Whether this packet comes from the end that opened the flow.
-    pub(crate) fn is_from_initiator(&self, packet: &Packet<'_>) -> bool {
-        is_from_high(packet) == self.opened_by_high
-    }
-}
-
-/// What the entry of a reset connection remembers.
-#[derive(Clone, Copy, Debug)]
-struct Reset {
-    before: TcpState,
-    is_stray: bool,
-}
-
-impl Reset {
-    fn decode(value: &Value) -> Self {
-        let [_, _, _, _, before, stray, ..] = value.0[0].to_le_bytes();
-        let before = TcpState::from_number(before).unwrap_or(TcpState::Established);
-        Self { before, is_stray: stray == 1 }
-    }
-
-    fn put_into(self, mut value: Value) -> Value {
-        value.0[0] |=
-            u64::from_le_bytes([0, 0, 0, 0, self.before as u8, self.is_stray.into(), 0, 0]);
-        value
-    }
-}
-
-/// The part of an entry that belongs to the window checks. The last word is 0 without them.
-pub(crate) type WindowWords = [u64; 4];
-
-/// Returns that part of a flow's value.
-pub(crate) const fn windows(value: &Value) -> WindowWords {
-    let [_, _, windows @ .., _, _] = value.0;
-    windows
-}
-
-/// Replaces that part of a flow's value.
-pub(crate) const fn with_windows(mut value: Value, new: WindowWords) -> Value {
-    let [_, _, windows @ .., _, _] = &mut value.0;
-    *windows = new;
-    value
-}
-
-/// Returns the state of a connection, or the one before its reset if `ignores` accepts the reset.
-fn state_ignoring(value: &Value, ignores: impl Fn(Reset) -> bool) -> Option<TcpState> {
-    let reset = Reset::decode(value);
-    match Flow::decode(value)?.state {
-        FlowState::Tcp(TcpState::Reset) if ignores(reset) => Some(reset.before),
-        FlowState::Tcp(state) => Some(state),
-        FlowState::Open => None,
-    }
-}
-
-/// Whether a flow is a TCP connection that has never finished its handshake. It may be reset.
-pub(crate) fn is_half_open(value: &Value) -> bool {
-    matches!(state_ignoring(value, |_| true), Some(TcpState::SynSent | TcpState::SynReceived))
-}
-
-/// Returns the value of a TCP connection after a reset, or `None` if it is not open.
-pub(crate) fn aborted(value: &Value) -> Option<Value> {
-    let before = state_ignoring(value, |_| false).filter(|state| state.is_open())?;
-    let flow = Flow { state: FlowState::Tcp(TcpState::Reset), ..Flow::decode(value)? };
-    Some(with_windows(Reset { before, is_stray: false }.put_into(flow.encode()), windows(value)))
-}
-
-/// Returns the write of a TCP connection's value, with the lifetime of its state.
-pub(crate) fn rewrite(key: Key, value: Value, timeouts: &Timeouts) -> Write {
-    let is_open = state_ignoring(&value, |reset| reset.is_stray).is_some_and(TcpState::is_open);
-    let ttl_s = if is_open { timeouts.tcp_established_s } else { timeouts.tcp_transitory_s };
-    Write::Put { key, value, fill: Fill::default(), ttl_s }
-}
 
 /// The firewall.
 #[derive(Clone, Debug)]
@@ -326,9 +176,11 @@ impl Firewall {
         Verdict::Forward
     }
 
-    /// Returns why this packet must not open a flow, or `None` if it may.
-    fn refusal(&self, packet: &Packet<'_>) -> Option<DropReason> {
-        judge(&self.rules, packet.side, packet.tuple(), || {
+    /// Returns why this packet must not open a flow, or `None` if it may. Notes the rule.
+    fn refusal(&self, packet: &Packet<'_>, decisions: &mut Decisions) -> Option<DropReason> {
+        let found = self.rules.first_match(packet.side, packet.tuple());
+        decisions.rule = found.map(|found| found.number);
+        judge(&self.rules, found, packet.side, packet.tuple(), || {
             packet.is_invited
                 || packet.parsed.version == IpVersion::V6 && is_ipsec(packet.tuple())
                 || self.adopts(packet)
@@ -343,10 +195,14 @@ impl Firewall {
         state: FlowState,
         condition: Condition,
         changes: &mut Changes,
+        decisions: &mut Decisions,
     ) -> Verdict {
-        if let Some(reason) = self.refusal(packet) {
+        if let Some(reason) = self.refusal(packet, decisions) {
             return Verdict::Drop(reason);
         }
+        // An adopted connection that has an entry is no new one.
+        decisions.opens_flow =
+            matches!(condition, Condition::Absent(_)) || state == FlowState::Tcp(TcpState::SynSent);
         let flow = Flow {
             state,
             opened_by_high: is_from_high(packet),
@@ -359,7 +215,12 @@ impl Firewall {
     }
 
     /// Decides on a packet of an unknown flow.
-    fn process_new(&self, packet: &Packet<'_>, changes: &mut Changes) -> Verdict {
+    fn process_new(
+        &self,
+        packet: &Packet<'_>,
+        changes: &mut Changes,
+        decisions: &mut Decisions,
+    ) -> Verdict {
         let state = match packet.parsed.transport {
             Transport::IcmpError { .. } => return Verdict::Drop(DropReason::IcmpUnrelated),
             Transport::Tcp { .. } if self.adopts(packet) => FlowState::Tcp(TcpState::Established),
@@ -375,17 +236,17 @@ impl Firewall {
                 FlowState::Open
             }
         };
-        self.open(packet, state, Condition::Absent(key_of(packet)), changes)
+        self.open(packet, state, Condition::Absent(key_of(packet)), changes, decisions)
     }
 
-    /// Decides on a packet of an allowed flow. Only TCP segments change the flow's state. ICMP
-    /// errors that quote the flow pass.
+    /// Decides on a packet of an allowed flow. Only TCP segments change the flow's state.
     fn process_known(
         &self,
         packet: &mut Packet<'_>,
         flow: Flow,
         entry: &Entry,
         changes: &mut Changes,
+        decisions: &mut Decisions,
     ) -> Verdict {
         let (Transport::Tcp { flags }, FlowState::Tcp(state)) =
             (packet.parsed.transport, flow.state)
@@ -433,12 +294,16 @@ impl Firewall {
             // The rules must allow the new connection like any other.
             Step::Reopen => {
                 packet.keeps_source = false;
-                self.open(packet, FlowState::Tcp(TcpState::SynSent), unchanged, changes)
+                self.open(packet, FlowState::Tcp(TcpState::SynSent), unchanged, changes, decisions)
             }
             // The firewall was absent for a time, so its entry has missed segments.
-            Step::Refuse if self.adopts(packet) => {
-                self.open(packet, FlowState::Tcp(TcpState::Established), unchanged, changes)
-            }
+            Step::Refuse if self.adopts(packet) => self.open(
+                packet,
+                FlowState::Tcp(TcpState::Established),
+                unchanged,
+                changes,
+                decisions,
+            ),
             Step::Refuse => Verdict::Drop(DropReason::TcpState),
         }
     }
@@ -453,15 +318,27 @@ impl NetworkFunction for Firewall {
         Some(key_of(packet))
     }
 
+    #[inline]
     fn process(
+        &self,
+        now: Time,
+        packet: &mut Packet<'_>,
+        state: Option<&Entry>,
+        changes: &mut Changes,
+    ) -> Verdict {
+        self.decide(now, packet, state, changes, &mut { Decisions::NONE })
+    }
+
+    fn decide(
         &self,
         _now: Time,
         packet: &mut Packet<'_>,
         state: Option<&Entry>,
         changes: &mut Changes,
+        decisions: &mut Decisions,
     ) -> Verdict {
         let Some(entry) = state else {
-            return self.process_new(packet, changes);
+            return self.process_new(packet, changes, decisions);
         };
         let Some(flow) = Flow::decode(&entry.value) else {
             debug_assert!(false, "not a flow: {:?}", entry.value);
@@ -473,47 +350,29 @@ impl NetworkFunction for Firewall {
             // A request in the other direction is no answer, so the rules decide. Its replies find
             // this entry.
             Transport::Echo { request: true } if !flow.is_from_initiator(packet) => {
-                self.refusal(packet).map_or(Verdict::Forward, Verdict::Drop)
+                let refusal = self.refusal(packet, decisions);
+                // Such a request opens no flow, so an allowing rule does not count it.
+                decisions.rule = decisions.rule.filter(|_| refusal.is_some());
+                refusal.map_or(Verdict::Forward, Verdict::Drop)
             }
-            _ => self.process_known(packet, flow, entry, changes),
+            Transport::Echo { request: false } | Transport::IcmpError { .. } => {
+                icmp_answers::judge(&self.rules, packet, decisions)
+            }
+            _ => self.process_known(packet, flow, entry, changes, decisions),
         }
     }
-}
-
-/// Describes a flow's entry, or its absence, to operators.
-pub(crate) fn describe(key: &Key, value: Option<&Value>) -> String {
-    let (low, high) = key.ends();
-    let [low, high] = [low, high].map(|end| state_key::end_words(key.protocol(), end));
-    let Some(value) = value else { return format!("no flow between {low} and {high} is known") };
-    let Some(Flow { state, opened_by_high, opened_from, rule_epoch, .. }) = Flow::decode(value)
-    else {
-        return format!("the entry of {low} and {high} is not one of the firewall");
-    };
-    let (opener, other) = if opened_by_high { (high, low) } else { (low, high) };
-    let from = match opened_from {
-        Side::Inside => "inside",
-        Side::Outside => "outside",
-    };
-    let state = match state {
-        FlowState::Tcp(state) => state.name(),
-        FlowState::Open => "open",
-    };
-    let checks = if windows(value)[3] == 0 { "" } else { ", with window checks" };
-    format!(
-        "{opener} opened the flow to {other} from {from} under rules {rule_epoch}; it is \
-         {state}{checks}"
-    )
 }
 
 /// Returns why a flow must not open. `is_welcome` decides on one from outside that no rule matches.
 #[inline(always)]
 fn judge(
     rules: &RuleSet,
+    found: Option<RuleMatch>,
     side: Side,
     tuple: &FlowTuple,
     is_welcome: impl FnOnce() -> bool,
 ) -> Option<DropReason> {
-    let decision = rules.decide(side, tuple);
+    let decision = found.map(|found| found.action);
     if decision.is_none()
         && let Some(stays) = rules.stays_in_zone(tuple)
     {
@@ -535,7 +394,8 @@ pub fn refusal_of_open_flow(rules: &RuleSet, key: &Key, value: &Value) -> Option
     let (low, high) = key.ends();
     let (source, destination) = if flow.opened_by_high { (high, low) } else { (low, high) };
     let tuple = FlowTuple { protocol: key.protocol(), source, destination };
-    judge(rules, flow.opened_from, &tuple, || source.ipv4().is_none() && is_ipsec(&tuple))
+    let found = rules.first_match(flow.opened_from, &tuple);
+    judge(rules, found, flow.opened_from, &tuple, || source.ipv4().is_none() && is_ipsec(&tuple))
 }
 
 /// Whether this is ESP, AH, HIP or the key exchange of IPsec. Between IPv6 hosts, a firewall lets
@@ -550,9 +410,4 @@ fn is_ipsec(FlowTuple { protocol, destination, .. }: &FlowTuple) -> bool {
 
 fn key_of(packet: &Packet<'_>) -> Key {
     state_key::firewall(packet.tenant, packet.tuple())
-}
-
-/// Whether the packet's source is the larger endpoint of its key.
-fn is_from_high(packet: &Packet<'_>) -> bool {
-    packet.tuple().source > packet.tuple().destination
 }

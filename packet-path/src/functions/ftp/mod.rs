@@ -19,8 +19,8 @@ mod tests;
 
 use super::expected::{self, ADMITTED, EXPECTED, Expectations, IGNORED, Settings};
 use crate::extension::{
-    Call, Counter, Definition, Halt, Note, PacketFunction, Reason, SettingsError, Setup, State,
-    Term,
+    self, Call, Counter, Definition, Halt, Note, PacketFunction, Reason, SettingsError, Setup,
+    State, Term,
 };
 use crate::frame::Frame;
 use crate::nf::timeouts::Timeouts;
@@ -58,6 +58,7 @@ pub(super) static FTP: Definition = Definition::new(
     "Lets the data connections of FTP pass the firewall and the NAT.",
     build,
 )
+.in_phase(extension::Phase::Helpers)
 .states(&[CONTROL, expected::EXPECTATION, expected::HOST_COUNT])
 .counters(&[EXPECTED, ADMITTED, IGNORED, REWRITTEN, OTHER_ADDRESS, UNREADABLE])
 .reasons(&[EARLY, LONG_FRAME])

@@ -13,7 +13,9 @@ mod thresholds;
 use super::reassembly::{
     Interest, Reading, Reassembler, Ruling, STATE_BYTES_MAX, STREAMS, StoredState, StreamReader,
 };
-use crate::extension::{Call, Counter, Definition, Halt, Loss, Reason, SettingsError, Setup, Term};
+use crate::extension::{
+    Call, Counter, Definition, Halt, Loss, Phase, Reason, SettingsError, Setup, Term,
+};
 use arrayvec::ArrayVec;
 use nearstate_inspect::{
     Action, Alert, Direction, Engine, FlowState, LIMIT_NAMES, Match, Packet, Scratch, ThresholdKind,
@@ -41,6 +43,7 @@ pub(super) static IPS: Definition = Definition::new(
     "Finds the signatures of rules in Suricata's syntax, also across nodes.",
     build,
 )
+.in_phase(Phase::Inspection)
 .files(settings::FILE_KEYS)
 .states(&[thresholds::THRESHOLD])
 .counters(&[LIMITED, WITHHELD])

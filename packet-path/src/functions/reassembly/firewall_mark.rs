@@ -7,7 +7,6 @@ use super::connection::{Connection, Head, Phase};
 use super::segment::Segment;
 use super::storage::Found;
 use crate::extension::{Call, Halt};
-use crate::functions::firewall::guards::passage::requested;
 use crate::functions::firewall::tcp_state::TcpState;
 use crate::functions::firewall::{self, Flow, FlowState, RELEASED};
 use crate::nf::state_key;
@@ -24,7 +23,7 @@ pub(super) fn is_set(call: &mut Call<'_>, slot: SlotId, tuple: &FlowTuple) -> Re
     let is_opening = |value: &Value| {
         Flow::decode(value).is_some_and(|it| it.state == FlowState::Tcp(TcpState::SynSent))
     };
-    if let Some(write) = requested(call.chain_changes(), &key) {
+    if let Some(write) = call.requested(&key) {
         write.value.0[0] &= !RELEASED;
         if is_opening(&old.value) || !is_opening(write.value) {
             write.value.0[0] |= RELEASED;

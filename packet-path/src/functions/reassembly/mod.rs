@@ -30,7 +30,7 @@ pub(crate) use terms::STREAMS;
 
 use super::ftp::InsideNumbers;
 use crate::extension::{
-    Call, Definition, Halt, Local, Loss, Note, PacketFunction, SettingsError, Setup, State,
+    self, Call, Definition, Halt, Local, Loss, Note, PacketFunction, SettingsError, Setup, State,
 };
 use crate::frame::Frame;
 use crate::nf::state_key;
@@ -63,6 +63,7 @@ pub(super) static REASSEMBLY: Definition = Definition::new(
     "Orders the bytes of TCP connections, and drops repeats that differ from the first copy.",
     build,
 )
+.in_phase(extension::Phase::Inspection)
 .states(&[STREAMS])
 .counters(terms::COUNTERS)
 .reasons(terms::REASONS)
@@ -267,7 +268,7 @@ impl<R: StreamReader> Reassembler<R> {
 impl<R: StreamReader> PacketFunction for Reassembler<R> {
     fn process(&self, call: &mut Call<'_>) -> Result<(), Halt> {
         call.inner()?;
-        if !call.chain_changes().is_empty() {
+        if call.has_requests() {
             // The packet comes again after that commit, unless a limit refuses its flow.
             if self.marks_firewall {
                 firewall_mark::is_set(call, call.slot(), &call.tuple())?;

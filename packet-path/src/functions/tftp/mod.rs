@@ -7,7 +7,9 @@
 mod tests;
 
 use super::expected::{self, ADMITTED, EXPECTED, Expectations, Expected, IGNORED, Settings};
-use crate::extension::{Call, Counter, Definition, Halt, PacketFunction, SettingsError, Setup};
+use crate::extension::{
+    Call, Counter, Definition, Halt, PacketFunction, Phase, SettingsError, Setup,
+};
 use crate::packet::Transport;
 use crate::packet::headers::udp;
 use nearstate_placement::FlowTuple;
@@ -26,6 +28,7 @@ const OPTION_ACK: u8 = 6;
 
 pub(super) static TFTP: Definition =
     Definition::new("tftp", "Lets a TFTP server answer a request from another port.", build)
+        .in_phase(Phase::Helpers)
         .states(&[expected::EXPECTATION, expected::HOST_COUNT])
         .counters(&[EXPECTED, ADMITTED, IGNORED])
         .losses(expected::LOSSES);

@@ -5,6 +5,7 @@ use super::selector::{LargeSet, Point, Selector};
 use super::sets::Sets;
 use super::words::without_comment;
 use super::{Action, RULES_MAX, Rule, RuleError, RuleSetError};
+use crate::nf::decisions::RuleNumber;
 use crate::nf::topology::Zones;
 use nearstate_placement::{FlowTuple, Side};
 use std::collections::BTreeMap;
@@ -39,6 +40,11 @@ impl FullRule {
         &self.text
     }
 
+    /// Returns the rule as a trace shows it.
+    pub(crate) fn shown(&self) -> String {
+        self.plain.as_ref().map_or_else(|| self.text.clone(), ToString::to_string)
+    }
+
     /// Returns the word behind `name`.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
@@ -51,6 +57,15 @@ impl FullRule {
         self.name().unwrap_or(&self.text)
     }
 }
+
+/// The rule that decides on a packet.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RuleMatch {
+    pub(crate) number: RuleNumber,
+    pub(crate) action: Action,
+}
+
+const _: () = assert!(RULES_MAX < u16::MAX as usize, "each rule has a number");
 
 /// Rules in the order in which they are checked.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -148,15 +163,29 @@ impl RuleSet {
     /// matches.
     #[must_use]
     pub fn decide(&self, side: Side, tuple: &FlowTuple) -> Option<Action> {
+        self.first_match(side, tuple).map(|found| found.action)
+    }
+
+    /// Returns the first rule that matches this packet.
+    #[inline]
+    pub(crate) fn first_match(&self, side: Side, tuple: &FlowTuple) -> Option<RuleMatch> {
         if self.needs_index {
-            return self.decide_by_index(side, tuple);
+            return self.match_by_index(side, tuple);
         }
-        self.plain.iter().find(|rule| rule.matches(side, tuple)).map(|rule| rule.action)
+        let (at, rule) = self.plain.iter().enumerate().find(|(_, it)| it.matches(side, tuple))?;
+        Some(RuleMatch { number: RuleNumber::at(at), action: rule.action })
     }
 
     #[inline(never)]
-    fn decide_by_index(&self, side: Side, tuple: &FlowTuple) -> Option<Action> {
-        self.position(&Point::of_flow(side, tuple)).map(|at| self.all()[at].action)
+    fn match_by_index(&self, side: Side, tuple: &FlowTuple) -> Option<RuleMatch> {
+        self.match_of(&Point::of_flow(side, tuple))
+    }
+
+    /// Returns the first rule that matches a point.
+    #[inline]
+    pub(crate) fn match_of(&self, point: &Point) -> Option<RuleMatch> {
+        let at = self.position(point)?;
+        Some(RuleMatch { number: RuleNumber::at(at), action: self.all()[at].action })
     }
 
     /// Loads the parts of large sets that these flows need, so that their waits for memory overlap.

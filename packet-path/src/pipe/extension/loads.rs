@@ -33,11 +33,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     /// Does nothing if new settings have replaced the function that asked.
     fn deliver(&mut self, place: u32, answer: &LargeAnswer) -> Option<()> {
-        self.enter_at(place);
-        let extension = self.extension.as_mut()?;
-        let number = usize::from(extension.pass(Position::Parked(place)).lasting.loader.take()?);
+        let extension =
+            self.tenants.of_mut(&self.parking.get(place).arrived.frame).extension.as_mut()?;
+        let number = usize::from(self.buffers.pass(Position::Parked(place)).lasting.loader.take()?);
         let local = extension.local_memory.as_mut()?.locals[number].as_deref_mut()?;
-        extension.program.functions[number].function.loaded(local, answer);
+        extension.counts.program.functions[number].function.loaded(local, answer);
         Some(())
     }
 }

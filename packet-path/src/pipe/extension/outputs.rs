@@ -1,12 +1,12 @@
 //! Carries out what the functions of the interface have requested: transactions, counts, log
 //! lines, edits and drops.
 
-use super::{Extension, Position, Writer};
-use crate::counters::{Counters, raise};
-use crate::extension::Refused;
-use crate::extension::pass::When;
+use super::{Ending, Extension, Position, Writer};
+use crate::counters::raise;
+use crate::extension::Halt;
+use crate::extension::pass::{Pass, When};
 use crate::frame::Frame;
-use crate::function_counts::LogLine;
+use crate::function_counts::Board;
 use crate::pipe::fragments::Work;
 use crate::pipe::{End, Output, Pipe, Stages, reason_of};
 use crate::state_access::StateAccess;
@@ -17,31 +17,11 @@ use nearstate_store::{Condition, Outcome, Refusal, Time};
 impl Extension {
     /// Adds the counts of a pass, and writes its log lines.
     #[inline]
-    fn count(
-        &self,
-        position: Position,
-        when: When,
-        side: Side,
-        tuple: &FlowTuple,
-        counters: &Counters,
-    ) {
-        let pass = &self.buffers.passes[position.index()];
-        let board = &counters.functions;
+    fn count(&self, pass: &Pass, when: When, side: Side, tuple: &FlowTuple, board: &Board) {
         for count in pass.due(when) {
-            self.counts.add(count.counter, count.amount);
-            if count.is_line
-                && let Some(name) = self.program.name_of(count.counter)
-                && board
-                    .log
-                    .push(LogLine {
-                        counter: name.clone(),
-                        tenant: self.chain.tenant(),
-                        side,
-                        tuple: *tuple,
-                    })
-                    .is_err()
-            {
-                raise(&board.lines_lost, 1);
+            self.counts.values.add(count.counter, count.amount);
+            if count.is_line {
+                self.counts.log(count.counter, side, *tuple, board);
             }
         }
         if pass.counts_lost > 0 {
@@ -57,43 +37,34 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// others wait here instead of using up their transactions.
     #[inline(never)]
     pub(in crate::pipe) fn commit_own(&mut self, now: Time, place: u32) -> Option<End> {
-        if self.tenants.is_some() && !self.admits_own_changes(now, place) {
+        if self.tenants.are_marked && !self.admits_own_changes(now, place) {
             return Some(End::Drop(DropReason::QuotaReached));
         }
-        let Self { extension, changes, parking, flow_order, .. } = self;
-        let Some(extension) = extension else { unreachable!("a function has requested it") };
-        let own = extension.pass(Position::Parked(place)).own_commit;
+        let Self { buffers, changes, parking, flow_order, .. } = self;
+        let own = buffers.pass(Position::Parked(place)).own_commit;
         let Some(own) = own else { unreachable!("a function has requested it") };
         if let Some(Condition::Absent(key) | Condition::Version(key, _)) =
             changes.conditions.first()
         {
-            if extension
-                .buffers
-                .writers
-                .of(key, flow_order, parking)
-                .is_some_and(|rival| rival != place)
-            {
+            if buffers.writers.of(key, flow_order, parking).is_some_and(|rival| rival != place) {
                 parking.answers_mut(place).clear();
                 return self.retry_later(now, place);
             }
-            extension
-                .buffers
-                .writers
-                .note(Writer { key: *key, token: parking.token_of(place) }, flow_order);
+            buffers.writers.note(Writer { key: *key, token: parking.token_of(place) }, flow_order);
         }
-        extension.pass(Position::Parked(place)).is_submitted = true;
+        buffers.pass(Position::Parked(place)).is_submitted = true;
         self.submit_in(own.slot, own.has_edit, now, place)
     }
 
     /// Gives the functions the outcome of a transaction. Returns whether one handles its refusal.
     #[inline(never)]
     pub(in crate::pipe) fn tell_functions(&mut self, place: u32, outcome: Outcome) -> bool {
-        let position = Position::Parked(place);
-        let Some(extension) = &mut self.extension else { return false };
-        let pass = extension.pass(position);
+        let arrived = &self.parking.get(place).arrived;
+        let Some(extension) = &self.tenants.of(&arrived.frame).extension else { return false };
+        let pass = self.buffers.pass(Position::Parked(place));
         // New settings have replaced the function that asked, so the packet asks again.
         if !pass.is_submitted && outcome == Outcome::Refused(Refusal::QuotaReached) {
-            return self.parking.get_mut(place).arrived.work != Work::PcpRequest;
+            return arrived.work != Work::PcpRequest;
         }
         // A decided pass belongs to a first fragment, which now changes the record of its datagram.
         if !core::mem::take(&mut pass.is_submitted) || pass.decision.is_some() {
@@ -102,14 +73,13 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         match outcome {
             Outcome::Committed(_) => {
                 pass.keep_outcome(Ok(()));
-                let arrived = &self.parking.get_mut(place).arrived;
-                let side = arrived.frame.side;
+                let board = &self.counters.functions;
                 extension.count(
-                    position,
+                    pass,
                     When::Committed,
-                    side,
+                    arrived.frame.side,
                     &arrived.parsed.tuple,
-                    &self.counters,
+                    board,
                 );
                 false
             }
@@ -120,39 +90,30 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
     }
 
-    /// Carries out the outputs of a packet's last pass. `end` says whether its frame is rewritten
-    /// and leaves. Returns the frame if it still does; otherwise it has been dropped.
+    /// Carries out the outputs of a packet's last pass. Returns the frame unless it drops it.
     #[inline(never)]
     pub(in crate::pipe) fn conclude(
         &mut self,
-        position: Position,
+        ending: Ending<'_>,
         mut frame: Frame,
-        tuple: &FlowTuple,
-        end: Result<(), DropReason>,
         out: &mut impl Output,
     ) -> Option<Frame> {
-        let Some(extension) = &self.extension else { return Some(frame) };
-        let pass = &extension.buffers.passes[position.index()];
+        let Some(extension) = &self.tenants.of(&frame).extension else {
+            return self.conclude_rule(ending, frame, out);
+        };
+        let Ending { position, tuple, end, .. } = ending;
+        let pass = &self.buffers.passes[position.index()];
         if pass.decision.is_some() {
             let side = if end.is_ok() { frame.side.opposite() } else { frame.side };
-            extension.count(position, When::Decided, side, tuple, &self.counters);
+            extension.count(pass, When::Decided, side, tuple, &self.counters.functions);
         }
-        let Err(class) = end.and_then(|()| extension.program.edit(pass, &mut frame)) else {
+        let Err(class) = end.and_then(|()| extension.counts.program.edit(pass, &mut frame)) else {
             return Some(frame);
         };
         let dropping = pass.decision.and_then(Result::err).filter(|it| it.class == class);
-        let own = dropping.and_then(|dropping| dropping.own);
-        if let Some(counter) = own {
-            extension.counts.add(counter, 1 + u64::from(out.tail_of(&frame).segments));
-        }
-        self.counters.add_drop(class);
-        let tells_sender = dropping.is_some_and(|dropping| dropping.tells_sender);
-        let reason = own.and_then(|own| extension.program.name_of(own)).map(|name| name.term);
-        let refused = Refused { class, reason, tells_sender };
-        match tells_sender && pass.lasting.is_hairpin {
-            true => self.reject_hairpin(frame, refused, out),
-            false => out.refused(frame, refused),
-        }
+        let refused =
+            extension.counts.refusal(class, dropping.map(Halt::from), out.tail_of(&frame));
+        self.refuse(pass.lasting.is_hairpin, frame, refused, out);
         None
     }
 }

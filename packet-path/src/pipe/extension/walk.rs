@@ -1,7 +1,7 @@
 //! One pass of a packet through a chain with functions of the interface.
 
 use super::surroundings::{Around, TailSource};
-use super::{Extension, PassBuffers, Position};
+use super::{ChainCounts, Extension, PassBuffers, Position};
 use crate::counters::Counters;
 use crate::extension::locals::LocalMemory;
 use crate::extension::pass::{Pass, TALLIED_MAX, TalliedKinds};
@@ -15,6 +15,7 @@ use crate::pipe::fast_path::ReadLog;
 use crate::pipe::flow_order::stateless_key;
 use crate::pipe::fragments::Work;
 use crate::pipe::parking::{Arrived, KnownAnswers};
+use crate::pipe::tenants::TenantChain;
 use crate::pipe::walk::{Counted, Progress, Purpose, Stop};
 use crate::pipe::{Output, Pipe, STAGES_MAX, Stages, SteeredChain};
 use crate::state_access::{ReadAnswer, StateAccess, Token};
@@ -193,12 +194,13 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         tail: TailSize,
         tails: &dyn TailSource,
     ) -> Progress {
-        let Self { access, chain, counters, lanes, changes, flow_order, extension, .. } = self;
-        let Some(extension) = extension else { unreachable!("the caller has checked it") };
+        let Self { access, tenants, counters, lanes, changes, flow_order, buffers, .. } = self;
+        let TenantChain { chain, extension: Some(extension), .. } = tenants.of_mut(frame) else {
+            unreachable!("the caller has checked it")
+        };
         let position = Position::Lane(at);
-        extension.clear(position);
-        extension.pass(position).lasting.passed_cached =
-            core::mem::take(&mut extension.passed_cached);
+        buffers.clear(position);
+        buffers.pass(position).lasting.passed_cached = core::mem::take(&mut buffers.passed_cached);
         let lane = &mut lanes.lanes[at];
         if let Some(progress) = lane.without_chain() {
             return progress;
@@ -215,12 +217,12 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let mut log = ReadLog::new(is_plain);
         let Extension {
             chain: steered,
-            program,
-            buffers: PassBuffers { passes, writers, .. },
+            counts: ChainCounts { program, .. },
             memory,
             local_memory,
             ..
         } = &mut **extension;
+        let PassBuffers { passes, writers, .. } = buffers;
         let parking = &self.parking;
         let around = &Around { frame, place: None, parking, flow_order, tails, counters, writers };
         let walker = Walker {
@@ -284,8 +286,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             return joined;
         };
         let is_later = self.parking.get(place).arrived.parsed.transport == Transport::LaterFragment;
-        if !is_later || !self.extension.as_ref().is_some_and(|it| it.program.sees_later_fragments())
-        {
+        let extension = self.tenant_at(place).extension.as_ref();
+        if !is_later || !extension.is_some_and(|it| it.counts.program.sees_later_fragments()) {
             return joined;
         }
         match self.walk_in_place(now, place, &mut None, out) {
@@ -303,17 +305,15 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         translated: &mut Option<FlowTuple>,
         out: &impl Output,
     ) -> Progress {
-        let Self { access, counters, changes, parking, flow_order, extension, .. } = self;
-        let Some(extension) = extension else { unreachable!("the caller has checked it") };
-        let Extension {
-            chain,
-            program,
-            buffers: PassBuffers { passes, writers, .. },
-            memory,
-            local_memory,
-            ..
-        } = &mut **extension;
-        let Arrived { ref frame, ref parsed, slot, mut counted, work } = parking.get(place).arrived;
+        let Self { access, counters, changes, parking, flow_order, tenants, buffers, .. } = self;
+        let Arrived { ref frame, ref parsed, slot, mut counted, work, .. } =
+            parking.get(place).arrived;
+        let Some(extension) = &mut tenants.of_mut(frame).extension else {
+            unreachable!("the caller has checked it")
+        };
+        let Extension { chain, counts: ChainCounts { program, .. }, memory, local_memory, .. } =
+            &mut **extension;
+        let PassBuffers { passes, writers, .. } = buffers;
         let tail = out.tail_of(frame);
         let walker = Walker {
             access,

@@ -4,8 +4,9 @@
 //! lie together, then the second ones. So the kernel allocates only as many as flows have watchers.
 //! A flow that only pays by one [`Ticket`] has it in its line, and needs no record.
 //!
-//! **Invariant:** A function gets only notes that it wrote under the same settings. A new chain has
-//! no records, so its watched flows pass it once. Test: `notes_end_with_their_chain`.
+//! **Invariant:** A function gets only notes that it wrote under the same settings. A new chain of
+//! `default` brings empty records, so watched flows pass it once. That of another tenant has a new
+//! tag. Test: `notes_end_with_their_chain`.
 
 use super::{Extension, PassBuffers};
 use crate::extension::pass::Noted;
@@ -37,7 +38,7 @@ struct Pending {
     watches: ArrayVec<Noted, NOTES_MAX>,
 }
 
-/// The notes of one pipe for one chain.
+/// The notes of one pipe.
 #[derive(Debug)]
 pub(super) struct Notes {
     /// `None` if the kernel has refused the memory. Watched flows then pass the chain.
@@ -106,8 +107,13 @@ impl PassBuffers {
 
 impl Extension {
     /// Keeps the notes of a lane's packet for its new cache entry, and marks that as watched.
-    pub(in crate::pipe) fn keep_notes(&mut self, lane: usize, entry: &mut NewEntry) {
-        let watches = &self.buffers.passes[lane].watches;
+    pub(in crate::pipe) fn keep_notes(
+        &self,
+        buffers: &mut PassBuffers,
+        lane: usize,
+        entry: &mut NewEntry,
+    ) {
+        let watches = &buffers.passes[lane].watches;
         if watches.is_empty() {
             return;
         }
@@ -118,7 +124,7 @@ impl Extension {
         {
             return;
         }
-        let Some(notes) = &mut self.buffers.notes else { return };
+        let Some(notes) = &mut buffers.notes else { return };
         notes.is_used = true;
         // There is room, because each packet of a burst creates at most one entry.
         let _ = notes.pending.try_push(Pending { key: entry.key, watches: watches.clone() });
@@ -140,19 +146,21 @@ impl Extension {
     #[inline(always)]
     pub(in crate::pipe) fn passes_watchers(
         &mut self,
+        buffers: &mut PassBuffers,
         now: Time,
         lookup: &Lookup,
         frame: &Frame,
         tail: TailSize,
         passed: &mut u32,
     ) -> bool {
-        let Some(notes) = &mut self.buffers.notes else { return false };
+        let Some(notes) = &mut buffers.notes else { return false };
         let records = records_in(&mut notes.records);
-        let (transport_at, counts) = (lookup.transport_at(), &self.counts);
+        let transport_at = lookup.transport_at();
+        let counts = &self.counts.values;
         let mut at = lookup.line;
         while let Some(record) = records.get_mut(at) {
             let number = u64::from_ne_bytes(record[FUNCTION]).wrapping_sub(1) as usize;
-            let Some(added) = self.program.functions.get(number) else { break };
+            let Some(added) = self.counts.program.functions.get(number) else { break };
             let note = &mut core::array::from_fn(|word| u64::from_ne_bytes(record[word]));
             let memory = &mut self.memory[added.words.clone()];
             let mut packet = CachedPacket { now, frame, transport_at, tail, note, memory, counts };

@@ -79,7 +79,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         mut value: Value,
         departs: Option<Departs>,
     ) -> Value {
-        let Self { parked_fragments, early, flow_order, chain, .. } = self;
+        let Self { parked_fragments, early, flow_order, tenants, parking, .. } = self;
+        let chain = &tenants.of(&parking.get(place).arrived.frame).chain;
         parked_fragments.gathering.attempts += 1;
         let attempt = parked_fragments.gathering.attempts;
         let sender = parked_fragments.get_mut(place);
@@ -107,7 +108,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Records the outcome of a fragment's transaction, also for the fragments that were part of
     /// it.
     pub(in crate::pipe) fn note_outcome(&mut self, place: u32, is_committed: bool) {
-        let Self { parked_fragments, early, flow_order, chain, .. } = self;
+        let Self { parked_fragments, early, flow_order, tenants, parking, .. } = self;
+        let chain = &tenants.of(&parking.get(place).arrived.frame).chain;
         let sender = parked_fragments.get_mut(place);
         let Some(Promise { attempt, departs }) = sender.promise.take().filter(|_| is_committed)
         else {

@@ -47,7 +47,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         if first_key.is_some() || arrived.work == Work::PcpRequest {
             return None;
         }
-        *first_key = Some(stateless_key(self.chain.tenant(), &arrived.parsed.tuple));
+        let tenant = self.tenants.of(&arrived.frame).chain.tenant();
+        *first_key = Some(stateless_key(tenant, &arrived.parsed.tuple));
         first_key.filter(|key| self.flow_order.is_claimed(key))
     }
 

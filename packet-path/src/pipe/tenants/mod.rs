@@ -1,9 +1,8 @@
-//! The chains of tenants in a pipe.
+//! The tenants of a pipe. `default` is the first one.
 //!
-//! All tenants share the bursts, the flow cache and the parking places, so that memory accesses of
-//! different tenants overlap. Before the pipe uses a chain for a packet, it *enters* the packet's
-//! tenant: it exchanges its own chain, markers and functions for those of the tenant. A cached flow
-//! needs none of them.
+//! All tenants share the bursts, the flow cache, the parking places and the pass buffers, so that
+//! memory accesses of different tenants overlap. A pipe has no chain of its own: it reaches one
+//! only by the frame of a packet (`table`). A cached flow without watchers needs none.
 //!
 //! **Invariant:** A tenant's key in the flow cache has a tag that no other tenant and no other
 //! version of its settings has. Test: `the_mutant_with_a_flow_cache_without_tenants_is_found`.
@@ -11,33 +10,24 @@
 //! **Invariant:** A pipe keeps the chain of a removed tenant until its last packet has ended. Test:
 //! `a_tenant_goes_while_its_packets_wait`.
 
-mod cached;
 mod quotas;
+mod table;
+
+pub use table::TenantChain;
+pub(super) use table::Tenants;
 
 use crate::counters::Counters;
 use crate::frame::{Burst, Frame, Mark};
 use crate::pipe::cached_flow::CacheTag;
-use crate::pipe::extension::{Extension, PassBuffers};
+use crate::pipe::extension::{PassBuffers, Position};
 use crate::pipe::flow_cache::FlowCache;
 use crate::pipe::settings_check::SettingsCheck;
 use crate::pipe::{Pipe, PipeSettings, Stages, SteeredChain};
 use crate::state_access::StateAccess;
 use crate::tenant_counts::TenantCounts;
-use core::mem::swap;
+use core::any::Any;
 use nearstate_store::TenantId;
 use std::sync::Arc;
-
-/// A tenant's chain, and the parts of a pipe that belong to it.
-#[derive(Debug)]
-pub struct TenantChain {
-    chain: SteeredChain,
-    settings: SettingsCheck,
-    extension: Option<Box<Extension>>,
-    counts: Arc<TenantCounts>,
-    /// Number of its parked packets.
-    parked: usize,
-    is_removed: bool,
-}
 
 /// Prepares the parts of tenants for one pipe, on another thread.
 #[derive(Clone, Debug)]
@@ -48,17 +38,9 @@ pub struct TenantChainMaker {
 
 impl TenantChainMaker {
     pub fn make(&self, chain: &SteeredChain, counts: Arc<TenantCounts>) -> Box<TenantChain> {
-        let extension =
-            Extension::without_buffers(chain, &self.counters, &counts.functions, &self.pipe);
         let settings = SettingsCheck::of_tenant(chain);
-        Box::new(TenantChain {
-            chain: chain.clone(),
-            settings,
-            extension,
-            counts,
-            parked: 0,
-            is_removed: false,
-        })
+        let plain = TenantChain::plain(chain.clone(), settings, counts.clone());
+        Box::new(plain.with_functions(&counts.functions, &self.counters, &self.pipe))
     }
 
     /// Makes the memory that the functions of all tenants share.
@@ -80,44 +62,14 @@ pub struct SharedPassBuffers(PassBuffers);
 #[derive(Debug)]
 pub struct EmptyCache(FlowCache);
 
-/// The tenants of a pipe.
-#[derive(Debug)]
-pub(super) struct Tenants {
-    /// By id. The entered tenant's has the parts of the cluster's own chain meanwhile.
-    chains: Vec<Option<Box<TenantChain>>>,
-    /// By id.
-    tags: Vec<CacheTag>,
-    entered: TenantId,
-    /// The functions of the entered tenant borrow them.
-    buffers: Option<PassBuffers>,
-    has_pass_buffers: bool,
-    /// The number of chains.
-    count: usize,
-    removed: Vec<TenantId>,
-    /// The same as in a [`TenantChain`], for the cluster's own chain.
-    own_counts: Arc<TenantCounts>,
-    own_parked: usize,
-}
-
-impl Tenants {
-    /// Whether the pipe only meters the cluster's own chain.
-    pub(super) const fn is_empty(&self) -> bool {
-        self.count == 0
-    }
-
-    #[inline]
-    fn chain_mut(&mut self, tenant: TenantId) -> Option<&mut TenantChain> {
-        self.chains.get_mut(usize::from(tenant.0))?.as_deref_mut()
-    }
-}
-
 /// The way to change the tenants of a pipe, between two bursts.
 pub trait Tenancy {
-    /// Lets the pipe serve tenants, and count the flows of the cluster's own chain in `own`.
+    /// Lets the pipe serve further tenants, and count the flows of `default` in `own`.
     fn serve_tenants(&mut self, own: &Arc<TenantCounts>);
 
-    /// Gives the pipe the memory for functions. It needs that before a tenant has any.
-    fn set_pass_buffers(&mut self, buffers: SharedPassBuffers);
+    /// Gives the pipe the memory for functions, unless it has some. It needs that before a tenant
+    /// [is extended](TenantChain::is_extended).
+    fn offer_pass_buffers(&mut self, buffers: &mut SharedPassBuffers);
 
     /// Adds or replaces a tenant. Returns its former parts, so that another thread frees them.
     fn put_tenant(&mut self, parts: Box<TenantChain>, tag: CacheTag) -> Option<Box<TenantChain>>;
@@ -129,79 +81,65 @@ pub trait Tenancy {
     fn retag(&mut self, tags: &[(TenantId, CacheTag)], empty: &mut EmptyCache);
 }
 
-impl<S: StateAccess, C: Stages> Tenancy for Pipe<S, C> {
+impl<S: StateAccess, C: Stages + 'static> Tenancy for Pipe<S, C> {
     fn serve_tenants(&mut self, own: &Arc<TenantCounts>) {
-        if self.tenants.is_some() {
+        if core::mem::replace(&mut self.tenants.are_marked, true) {
             return;
         }
         self.parking.frames_mut().for_each(|frame| frame.set_mark(Mark::of(Mark::CLUSTER)));
-        let (chains, tags, buffers, has_pass_buffers, removed) = Default::default();
-        self.tenants = Some(Box::new(Tenants {
-            chains,
-            tags,
-            entered: Mark::CLUSTER,
-            buffers,
-            has_pass_buffers,
-            count: 0,
-            removed,
-            own_counts: own.clone(),
-            own_parked: self.parking.len(),
-        }));
+        self.tenants.first.counts = own.clone();
+        self.tenants.first.parked = self.parking.len();
     }
 
-    fn set_pass_buffers(&mut self, SharedPassBuffers(buffers): SharedPassBuffers) {
-        self.enter(Mark::CLUSTER);
-        if let Some(tenants) = self.tenants.as_deref_mut().filter(|it| !it.has_pass_buffers) {
-            (tenants.buffers, tenants.has_pass_buffers) = (Some(buffers), true);
-        }
+    fn offer_pass_buffers(&mut self, SharedPassBuffers(buffers): &mut SharedPassBuffers) {
+        self.buffers.take_if_missing(buffers);
     }
 
-    fn put_tenant(
-        &mut self,
-        mut parts: Box<TenantChain>,
-        tag: CacheTag,
-    ) -> Option<Box<TenantChain>> {
-        self.enter(Mark::CLUSTER);
-        let Some(tenants) = self.tenants.as_deref_mut() else { return Some(parts) };
+    fn put_tenant(&mut self, parts: Box<TenantChain>, tag: CacheTag) -> Option<Box<TenantChain>> {
+        assert!(self.tenants.are_marked, "the pipe serves tenants");
         let id = parts.chain.tenant();
-        self.kernel.iter_mut().for_each(|kernel| kernel.begin_epoch_of(id));
-        let at = usize::from(id.0);
-        tenants.chains.resize_with(tenants.chains.len().max(at + 1), || None);
-        tenants.tags.resize(tenants.chains.len(), CacheTag::NONE);
-        self.has_loaded |= parts.extension.as_ref().is_some_and(|it| it.has_local_memory());
-        parts.parked = tenants.chain_mut(id).map_or(0, |old| old.parked);
-        if parts.parked > 0 {
-            let buffers = &mut tenants.buffers;
-            self.parking.forget_chain(|place, it| {
-                (it.frame.mark().tenant == id).then(|| {
-                    buffers.iter_mut().for_each(|buffers| buffers.forget_functions(place));
-                    parts.chain.slot(it.frame.side, &it.parsed.tuple)
-                })
-            });
+        let mut parts: Box<TenantChain<C>> = same_type(parts);
+        if let Some(kernel) = &mut self.kernel {
+            kernel.begin_epoch_of(id);
         }
-        tenants.tags[at] = tag;
-        tenants.count += usize::from(tenants.chains[at].is_none());
-        tenants.chains[at].replace(parts)
+        let Tenants { further, tags, .. } = &mut self.tenants;
+        let at = usize::from(id.0);
+        further.resize_with(further.len().max(at + 1), || None);
+        tags.resize(further.len(), CacheTag::NONE);
+        tags[at] = tag;
+        if further[at].is_some() {
+            self.exchange_chain(id, &mut parts);
+            return Some(same_type(parts));
+        }
+        self.note_functions(&parts);
+        self.tenants.count += 1;
+        self.tenants.further[at] = Some(parts);
+        None
     }
 
-    fn remove_tenant(&mut self, tenant: TenantId) {
-        self.enter(Mark::CLUSTER);
-        self.kernel.iter_mut().for_each(|kernel| kernel.begin_epoch_of(tenant));
-        if let Some(tenants) = self.tenants.as_deref_mut()
-            && let Some(parts) = tenants.chain_mut(tenant).filter(|parts| !parts.is_removed)
-        {
-            parts.is_removed = true;
-            tenants.removed.push(tenant);
+    fn remove_tenant(&mut self, id: TenantId) {
+        if let Some(kernel) = &mut self.kernel {
+            kernel.begin_epoch_of(id);
+        }
+        let tenant = self.tenants.get_mut(id).filter(|_| id != Mark::CLUSTER);
+        if tenant.is_some_and(|it| !core::mem::replace(&mut it.is_removed, true)) {
+            self.tenants.removed.push(id);
         }
     }
 
     fn retag(&mut self, tags: &[(TenantId, CacheTag)], EmptyCache(empty): &mut EmptyCache) {
-        let Some(tenants) = self.tenants.as_deref_mut() else { return };
-        for (tenant, tag) in tags {
-            tenants.tags.get_mut(usize::from(tenant.0)).into_iter().for_each(|it| *it = *tag);
+        for (tenant, new) in tags {
+            if let Some(tag) = self.tenants.tags.get_mut(usize::from(tenant.0)) {
+                *tag = *new;
+            }
         }
         self.flow_cache.clear_with(empty);
     }
+}
+
+/// Errands reach pipes with any type of chain, but only configured chains have tenants.
+fn same_type<From: Any, To: Any>(parts: Box<From>) -> Box<To> {
+    (parts as Box<dyn Any>).downcast().unwrap_or_else(|_| unreachable!("the chain is configured"))
 }
 
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
@@ -209,26 +147,61 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         self.updates.tenant_chain_maker()
     }
 
-    /// Returns the version of a tenant's settings, without entering the tenant.
-    pub(super) fn version_of(&self, tenant: TenantId) -> Option<u64> {
-        let entered = self.tenants.as_ref().map_or(Mark::CLUSTER, |all| all.entered);
-        if tenant == entered {
-            return Some(self.chain.settings_version().0);
+    fn note_functions(&mut self, added: &TenantChain<C>) {
+        self.tenants.extended += usize::from(added.is_extended());
+        self.has_loaded |= added.extension.as_ref().is_some_and(|it| it.has_local_memory());
+    }
+
+    /// Gives a tenant another chain, and leaves the former one in `parts`. Its parked packets pass
+    /// the new chain from its start.
+    pub(super) fn exchange_chain(&mut self, id: TenantId, parts: &mut TenantChain<C>) {
+        self.note_functions(parts);
+        let Self { tenants, parking, buffers, .. } = self;
+        let Some(tenant) = tenants.get_mut(id) else { unreachable!("the caller knows the tenant") };
+        parts.parked = tenant.parked;
+        core::mem::swap(tenant, parts);
+        tenants.extended -= usize::from(parts.is_extended());
+        if tenants.are_marked && parts.parked == 0 {
+            return;
         }
-        let holder = if tenant == Mark::CLUSTER { entered } else { tenant };
-        Some(self.tenants.as_ref()?.chains.get(usize::from(holder.0))?.as_ref()?.chain.version())
+        parking.forget_chain(|place, arrived| {
+            let tenant = tenants.get(id).filter(|_| tenants.id_of(&arrived.frame) == id)?;
+            if tenant.is_extended() {
+                let position = Position::Parked(place);
+                let is_hairpin = parts.is_extended() && buffers.pass(position).lasting.is_hairpin;
+                buffers.clear(position);
+                buffers.pass(position).lasting.is_hairpin = is_hairpin;
+            }
+            Some(tenant.chain.slot(arrived.frame.side, &arrived.parsed.tuple))
+        });
     }
 
-    /// Returns the tenant of a frame.
+    /// Returns the tenant of a parked packet.
     #[inline(always)]
-    pub(super) fn tenant_of(&self, frame: &Frame) -> TenantId {
-        if self.tenants.is_some() { frame.mark().tenant } else { Mark::CLUSTER }
+    pub(super) fn tenant_at(&self, place: u32) -> &TenantChain<C> {
+        if !self.tenants.are_marked {
+            return &self.tenants.first;
+        }
+        self.tenants.of(&self.parking.get(place).arrived.frame)
     }
 
-    /// Leaves only the frames of the cluster's own chain in a burst, and returns the others.
+    #[inline(always)]
+    pub(super) fn tenant_at_mut(&mut self, place: u32) -> &mut TenantChain<C> {
+        if !self.tenants.are_marked {
+            return &mut self.tenants.first;
+        }
+        self.tenants.of_mut(&self.parking.get(place).arrived.frame)
+    }
+
+    /// Returns the version of a tenant's settings.
+    pub(super) fn version_of(&self, tenant: TenantId) -> Option<u64> {
+        Some(self.tenants.get(tenant)?.chain.settings_version().0)
+    }
+
+    /// Leaves only the frames of `default` in a burst, and returns the others.
     #[inline]
     pub(super) fn take_frames_of_tenants(&self, burst: &mut Burst) -> Burst {
-        if self.tenants.is_none() {
+        if !self.tenants.are_marked {
             return Burst::new();
         }
         let is_own = |frame: &Frame| frame.mark().tenant == Mark::CLUSTER;
@@ -239,76 +212,26 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     /// Keeps a frame that the pipe has made out of the usage.
     pub(super) fn mark_as_answer(&self, frame: &mut Frame) {
-        if self.tenants.is_some() {
+        if self.tenants.are_marked {
             frame.set_mark(Mark { is_answer: true, ..frame.mark() });
         }
     }
 
     /// Whether the pipe has the chain for a frame of its router, which may be a late error.
-    pub(crate) fn serves(&mut self, frame: &Frame) -> bool {
-        let tenant = self.tenant_of(frame);
-        let parts = self.tenants.as_deref_mut().and_then(|all| all.chain_mut(tenant));
-        tenant == Mark::CLUSTER || parts.is_some_and(|parts| !parts.is_removed)
-    }
-
-    #[inline(always)]
-    pub(super) fn enter_for(&mut self, frame: &Frame) {
-        if self.tenants.is_some() {
-            self.enter(frame.mark().tenant);
-        }
-    }
-
-    /// Enters the tenant of a parked packet.
-    #[inline(always)]
-    pub(super) fn enter_at(&mut self, place: u32) {
-        if self.tenants.is_some() {
-            self.enter(self.parking.get(place).arrived.frame.mark().tenant);
-        }
-    }
-
-    #[inline]
-    pub(super) fn enter(&mut self, tenant: TenantId) {
-        if self.tenants.as_ref().is_some_and(|tenants| tenants.entered != tenant) {
-            self.change_tenant(tenant);
-        }
-    }
-
-    #[inline(never)]
-    fn change_tenant(&mut self, next: TenantId) {
-        let Self { chain, settings, extension, tenants, .. } = self;
-        let (Some(tenants), Some(chain)) = (tenants.as_deref_mut(), chain.steered_mut()) else {
-            unreachable!("only a pipe with a configured chain gets tenants");
-        };
-        let before = core::mem::replace(&mut tenants.entered, next);
-        if let Some(extension) = extension.as_mut().filter(|_| before != Mark::CLUSTER) {
-            tenants.buffers = Some(extension.take_buffers());
-        }
-        for tenant in [before, next].into_iter().filter(|tenant| *tenant != Mark::CLUSTER) {
-            let Some(parts) = tenants.chain_mut(tenant) else {
-                unreachable!("a tenant stays while it has packets");
-            };
-            swap(chain, &mut parts.chain);
-            swap(settings, &mut parts.settings);
-            swap(extension, &mut parts.extension);
-        }
-        if let Some(extension) = extension.as_mut().filter(|_| next != Mark::CLUSTER) {
-            extension.put_buffers(tenants.buffers.take().unwrap_or_default());
-        }
+    pub(crate) fn serves(&self, frame: &Frame) -> bool {
+        self.tenants.get(self.tenants.id_of(frame)).is_some_and(|it| !it.is_removed)
     }
 
     /// Frees the chains of removed tenants without packets. Must be called between bursts.
     pub(crate) fn sweep_tenants(&mut self) {
-        if self.tenants.as_ref().is_none_or(|tenants| tenants.removed.is_empty()) {
-            return;
-        }
-        self.enter(Mark::CLUSTER);
-        let Some(Tenants { chains, removed, count, .. }) = self.tenants.as_deref_mut() else {
-            return;
-        };
-        removed.retain(|tenant| {
-            let parts = &mut chains[usize::from(tenant.0)];
-            *count -= usize::from(parts.take_if(|it| it.is_removed && it.parked == 0).is_some());
-            parts.as_ref().is_some_and(|parts| parts.is_removed)
+        let Tenants { further, removed, count, extended, .. } = &mut self.tenants;
+        removed.retain(|id| {
+            let tenant = &mut further[usize::from(id.0)];
+            if let Some(gone) = tenant.take_if(|it| it.is_removed && it.parked == 0) {
+                *count -= 1;
+                *extended -= usize::from(gone.is_extended());
+            }
+            tenant.as_ref().is_some_and(|it| it.is_removed)
         });
     }
 }

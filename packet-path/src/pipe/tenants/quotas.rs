@@ -1,14 +1,12 @@
 //! Keeps one tenant from taking the parking places and the commits of the others.
 
-use super::Tenants;
 use crate::frame::{Frame, Mark};
 use crate::nf::Changes;
 use crate::pipe::fragments::Work;
 use crate::pipe::parking::FlowCount;
 use crate::pipe::{Pipe, Stages};
 use crate::state_access::StateAccess;
-use crate::tenant_counts::TenantCounts;
-use nearstate_store::{Condition, TenantId, Time};
+use nearstate_store::{Condition, Time};
 
 /// A tenant parks no further packet if it has this part of the free places already. One flood thus
 /// gets a fifth of all places, and any number of floods leaves some.
@@ -18,60 +16,42 @@ fn needs_absence(changes: &Changes) -> bool {
     changes.conditions.iter().any(|it| matches!(it, Condition::Absent(_)))
 }
 
-impl Tenants {
-    fn parked_mut(&mut self, tenant: TenantId) -> &mut usize {
-        match self.chains.get_mut(usize::from(tenant.0)).and_then(Option::as_deref_mut) {
-            Some(parts) => &mut parts.parked,
-            None => &mut self.own_parked,
-        }
-    }
-
-    fn counts_of(&self, tenant: TenantId) -> &TenantCounts {
-        let parts = self.chains.get(usize::from(tenant.0)).and_then(Option::as_deref);
-        parts.map_or(&self.own_counts, |parts| &parts.counts)
-    }
-}
-
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Counts a packet that is about to be parked. Returns `false` if its tenant has too many.
     #[inline(always)]
     pub(in crate::pipe) fn takes_place(&mut self, frame: &Frame) -> bool {
-        let Some(tenants) = self.tenants.as_deref_mut() else { return true };
-        let tenant = frame.mark().tenant;
-        let own_share = usize::from(!tenants.is_empty());
-        let share = if tenant == Mark::CLUSTER { own_share } else { FREE_PLACES_SHARE };
-        let parked = tenants.parked_mut(tenant);
+        if !self.tenants.are_marked {
+            return true;
+        }
+        let own_share = usize::from(self.tenants.has_further());
+        let share =
+            if frame.mark().tenant == Mark::CLUSTER { own_share } else { FREE_PLACES_SHARE };
+        let parked = &mut self.tenants.of_mut(frame).parked;
         let has_room = *parked * share < self.parking.places() - self.parking.len();
         *parked += usize::from(has_room);
         has_room
     }
 
-    /// Counts a packet that is no longer parked, and enters its tenant.
+    /// Counts a packet that is no longer parked.
     #[inline(always)]
     pub(in crate::pipe) fn leaves_place(&mut self, frame: &Frame) {
-        if let Some(tenants) = self.tenants.as_deref_mut() {
-            let tenant = frame.mark().tenant;
-            *tenants.parked_mut(tenant) -= 1;
-            self.enter(tenant);
+        if self.tenants.are_marked {
+            self.tenants.of_mut(frame).parked -= 1;
         }
     }
 
     /// Returns the other places that a parked packet's tenant has; 0 if it is the only tenant.
-    pub(in crate::pipe) fn places_beside_others(&mut self, place: u32) -> usize {
-        let Some(tenants) = self.tenants.as_deref_mut().filter(|it| !it.is_empty()) else {
-            return 0;
-        };
-        *tenants.parked_mut(self.parking.get(place).arrived.frame.mark().tenant) - 1
+    pub(in crate::pipe) fn places_beside_others(&self, place: u32) -> usize {
+        if self.tenants.has_further() { self.tenant_at(place).parked - 1 } else { 0 }
     }
 
     /// Whether the tenant may have the changes that one function requests for a parked packet. A
     /// new entry costs the quota of a new flow, but is none in the usage.
     #[inline(never)]
     pub(in crate::pipe) fn admits_own_changes(&mut self, now: Time, place: u32) -> bool {
-        let Some(tenants) = self.tenants.as_deref() else { return true };
         let parked = self.parking.get_mut(place);
         if parked.flow == FlowCount::Unasked && needs_absence(&self.changes) {
-            if !tenants.counts_of(parked.arrived.frame.mark().tenant).new_flows.admits(now) {
+            if !self.tenants.of(&parked.arrived.frame).counts.new_flows.admits(now) {
                 return false;
             }
             parked.flow = FlowCount::Admitted;
@@ -83,10 +63,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// are a new flow if they need an entry to be absent.
     #[inline(never)]
     pub(in crate::pipe) fn admits_changes(&mut self, now: Time, place: u32) -> bool {
-        let Some(tenants) = self.tenants.as_deref() else { return true };
         let parked = self.parking.get_mut(place);
         let is_new = parked.arrived.work != Work::JoinRecord && needs_absence(&self.changes);
-        let counts = tenants.counts_of(parked.arrived.frame.mark().tenant);
+        let counts = &self.tenants.of(&parked.arrived.frame).counts;
         parked.flow = match parked.flow {
             FlowCount::Counted => return true,
             FlowCount::Unasked if !is_new => return true,
@@ -100,12 +79,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Counts the new flow of a parked packet, if its transaction has made one.
     #[inline(never)]
     pub(in crate::pipe) fn meter_flow(&mut self, place: u32, is_committed: bool) {
-        let Some(tenants) = self.tenants.as_deref() else { return };
         let parked = self.parking.get_mut(place);
         if parked.flow == FlowCount::Submitted {
             parked.flow = if is_committed { FlowCount::Counted } else { FlowCount::Admitted };
             if is_committed {
-                tenants.counts_of(parked.arrived.frame.mark().tenant).add_flow();
+                self.tenants.of(&parked.arrived.frame).counts.add_flow();
             }
         }
     }

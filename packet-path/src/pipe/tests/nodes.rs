@@ -298,7 +298,7 @@ impl Nodes {
         for pipe in &mut self.pipes {
             let maker = pipe.tenant_chain_maker();
             pipe.serve_tenants(&Arc::default());
-            pipe.set_pass_buffers(maker.buffers());
+            pipe.offer_pass_buffers(&mut maker.buffers());
             pipe.put_tenant(maker.make(&chain, Arc::default()), CacheTag(self.last_tag));
         }
     }

@@ -2,6 +2,7 @@
 
 use super::{Choice, Phase};
 use crate::functions::balancer::balanced_life::{Place, Turn};
+use crate::nf::decisions::BalancerStep;
 use crate::nf::timeouts::Timeouts;
 use crate::nf::{Changes, Packet, state_key};
 use crate::packet::headers::tcp::Segment;
@@ -69,7 +70,7 @@ impl ClientFlow {
         old: Option<&Entry>,
         timeouts: &Timeouts,
         changes: &mut Changes,
-    ) {
+    ) -> BalancerStep {
         let Chosen { backend, segment, epoch, revision } = chosen;
         let key = self.key();
         match old {
@@ -89,6 +90,7 @@ impl ClientFlow {
             }
             changes.writes.push(write);
         }
+        if old.is_some() { BalancerStep::Moves } else { BalancerStep::Opens }
     }
 
     /// Requests a turn of the client, which has this entry.

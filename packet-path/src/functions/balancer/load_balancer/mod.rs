@@ -26,7 +26,7 @@
 //!
 //! In `balance` the endpoint is the backend, in `balance-reply` the virtual endpoint. The epoch is
 //! that of the configuration that made the choice, and the revision that of the verdicts of health
-//! checks. `functions/balancer` makes the choices of services that have checks or a method.
+//! checks. The `selector` makes the choices of services that have checks or a method.
 //!
 //! Phase and memo track a TCP connection, and determine the lifetime (`balanced_life`). A SYN from
 //! a client that had closed its connection opens another one. That one stays at the same backend,
@@ -40,6 +40,7 @@ mod tests;
 
 use crate::functions::balancer::balanced_life::{Place, Turn, is_aborted};
 use crate::functions::balancer::maglev::{BACKENDS_MAX, Maglev, Share, TABLE_SIZE, is_usable_size};
+use crate::nf::decisions::{BalancerStep, Decisions};
 use crate::nf::state_key::{self, KeyKind};
 use crate::nf::timeouts::{DNS_PORT, Timeouts};
 use crate::nf::{Changes, NetworkFunction, Packet};
@@ -341,6 +342,12 @@ impl LoadBalancer {
         self.service(protocol, end).is_some()
     }
 
+    /// Returns the hash by which a flow selects its backend.
+    #[inline]
+    pub(crate) fn hash_of(&self, flow: ClientFlow) -> u64 {
+        siphash(self.hash_key, &flow.to_bytes())
+    }
+
     /// Returns the version of the services.
     pub(crate) const fn epoch(&self) -> u64 {
         self.epoch
@@ -381,6 +388,7 @@ impl LoadBalancer {
         packet: &mut Packet<'_>,
         state: Option<&Entry>,
         changes: &mut Changes,
+        decisions: &mut Decisions,
     ) -> Verdict {
         let Some(service) = self.service(packet.tuple().protocol, &packet.tuple().destination)
         else {
@@ -396,6 +404,7 @@ impl LoadBalancer {
         {
             if let Some(turn) = Turn::of_client(packet, choice.phase, entry) {
                 ClientFlow::of(packet).turn(turn, entry, &self.timeouts, changes);
+                decisions.balancing = turn.establishes().then_some(BalancerStep::Establishes);
             }
             packet.tuple_mut().destination = choice.to;
             return Verdict::Forward;
@@ -418,12 +427,12 @@ impl LoadBalancer {
             flow.turn(Turn::ABORT, entry, &self.timeouts, changes);
             return Verdict::Commit;
         }
-        let Some(number) = service.maglev.choose(siphash(self.hash_key, &flow.to_bytes())) else {
+        let Some(number) = service.maglev.choose(self.hash_of(flow)) else {
             return Verdict::Drop(DropReason::NoBackend);
         };
         let backend = service.backends[number].endpoint;
         let chosen = Chosen { backend, segment, epoch: self.epoch, revision: 0 };
-        flow.open(chosen, state, &self.timeouts, changes);
+        decisions.balancing = Some(flow.open(chosen, state, &self.timeouts, changes));
         packet.tuple_mut().destination = backend;
         Verdict::Forward
     }
@@ -479,15 +488,27 @@ impl NetworkFunction for LoadBalancer {
         }
     }
 
+    #[inline]
     fn process(
+        &self,
+        now: Time,
+        packet: &mut Packet<'_>,
+        state: Option<&Entry>,
+        changes: &mut Changes,
+    ) -> Verdict {
+        self.decide(now, packet, state, changes, &mut { Decisions::NONE })
+    }
+
+    fn decide(
         &self,
         _now: Time,
         packet: &mut Packet<'_>,
         state: Option<&Entry>,
         changes: &mut Changes,
+        decisions: &mut Decisions,
     ) -> Verdict {
         match (packet.side, state) {
-            (Side::Outside, _) => self.process_request(packet, state, changes),
+            (Side::Outside, _) => self.process_request(packet, state, changes, decisions),
             // The balancer does not know this flow: the backend opened it, or a client reached it
             // directly.
             (Side::Inside, None) => Verdict::Forward,

@@ -15,14 +15,14 @@ mod settings;
 mod tests;
 
 use crate::extension::{
-    Call, Counter, Definition, Halt, Loss, PacketFunction, Reason, SettingsError, Setup, Term,
+    self, Call, Counter, Definition, Halt, Loss, PacketFunction, Reason, SettingsError, Setup, Term,
 };
 use crate::functions::balancer::BACKEND_TAKEN;
 use crate::functions::balancer::balanced_life::{Place, Turn, is_aborted};
 use crate::functions::balancer::load_balancer::entries::ClientFlow;
 use crate::functions::balancer::load_balancer::{Choice, Phase, segment};
-use crate::nf::Changes;
-use crate::nf::state_key::{self, KeyKind};
+use crate::nf::decisions::BalancerStep;
+use crate::nf::state_key;
 use crate::nf::timeouts::Timeouts;
 use crate::packet::headers::tcp::{self, Segment};
 use crate::packet::parsed::Transport;
@@ -41,6 +41,7 @@ const EXHAUSTED: Term =
 
 pub(crate) static SOURCE_NAT: Definition =
     Definition::new("source-nat", "Shows backends an address of the cluster as the client.", build)
+        .in_phase(extension::Phase::Translation)
         .part_of("load-balancer")
         .states(entries::STATES)
         .counters(&[GIVEN])
@@ -160,7 +161,7 @@ impl SourceNat {
         let FlowTuple { protocol, source: client, destination: backend } = call.tuple();
         let key = state_key::source_of_client(call.tenant(), protocol, client, backend);
         let Some(entry) = call.read(call.slot(), &key)? else {
-            return self.open(call, sources, key, flow.key(), epoch);
+            return self.open(call, sources, key, epoch);
         };
         let Choice { to: source, phase, epoch: stored } = Choice::decode(&entry.value);
         let is_removed = !sources.addresses.contains(&source.address);
@@ -171,10 +172,10 @@ impl SourceNat {
             }
         } else if is_removed || stored != epoch {
             ports::begin_search(call);
-            if let Some(changes) = with_room(call, 1) {
+            call.request_if_room(1, |changes| {
                 changes.conditions.push(Condition::Version(key, entry.version));
                 changes.writes.extend([key, partner(&key, source)].map(Write::Delete));
-            }
+            });
             return Ok(());
         }
         let turn = Turn::of_client(call.packet(), phase, &entry);
@@ -189,15 +190,12 @@ impl SourceNat {
         call: &mut Call<'_>,
         sources: &Sources,
         key: Key,
-        choice: Key,
         epoch: u64,
     ) -> Result<(), Halt> {
         let segment = segment(call.packet());
-        let Changes { conditions, writes, .. } = call.chain_changes();
-        let is_new = conditions.contains(&Condition::Absent(choice));
-        let is_reply = |key: &Key| KeyKind::of(key) == Some(KeyKind::BalanceReply);
-        let leaves_backend =
-            writes.iter().any(|it| matches!(it, Write::Delete(key) if is_reply(key)));
+        let balancing = call.decisions().balancing;
+        let is_new = balancing == Some(BalancerStep::Opens);
+        let leaves_backend = balancing == Some(BalancerStep::Moves);
         let is_udp = call.packet().parsed.transport == Transport::Udp;
         let is_chosen = is_new || leaves_backend || ports::is_searching(call);
         if !(is_udp || is_chosen || segment == Some(Segment::Syn) && !is_established(call)?) {
@@ -209,13 +207,16 @@ impl SourceNat {
         let port = partner(&key, source);
         // Of two first packets only one writes the choice, which saves the second condition.
         let absent = &[port, key][..if is_new { 1 } else { 2 }];
-        let Some(changes) = with_room(call, absent.len()) else { return Ok(()) };
-        changes.conditions.extend(absent.iter().copied().map(Condition::Absent));
         let (of_client, of_backend) = Phase::at_first(segment);
-        for (key, to, phase) in [(key, source, of_client), (port, key.ends().0, of_backend)] {
-            changes.writes.push(Choice { to, phase, epoch }.put(key, &self.timeouts));
+        let is_requested = call.request_if_room(absent.len(), |changes| {
+            changes.conditions.extend(absent.iter().copied().map(Condition::Absent));
+            for (key, to, phase) in [(key, source, of_client), (port, key.ends().0, of_backend)] {
+                changes.writes.push(Choice { to, phase, epoch }.put(key, &self.timeouts));
+            }
+        });
+        if is_requested {
+            call.count_commit(sources.given, 1);
         }
-        call.count_commit(sources.given, 1);
         Ok(())
     }
 
@@ -252,8 +253,9 @@ impl SourceNat {
 
     /// Requests the next phase of a connection. `entry` is that of the packet's sender.
     fn follow(&self, call: &mut Call<'_>, turn: Option<Turn>, key: Key, entry: &Entry) {
-        let Some((turn, changes)) = turn.zip(with_room(call, 1)) else { return };
-        turn.request(key, entry, other_place(&key, entry), &self.timeouts, changes);
+        let Some(turn) = turn else { return };
+        let other = other_place(&key, entry);
+        call.request_if_room(1, |changes| turn.request(key, entry, other, &self.timeouts, changes));
     }
 
     /// Closes a connection for all nodes, and then tells its client.
@@ -287,15 +289,6 @@ impl SourceNat {
 
 fn other_place(key: &Key, entry: &Entry) -> Place {
     Place { key: partner(key, Choice::decode(&entry.value).to), to: key.ends().0 }
-}
-
-/// Returns the chain's transaction if it has room for two writes, these conditions and that of the
-/// settings. Otherwise it is not empty, so the packet passes again after its commit.
-fn with_room<'c>(call: &'c mut Call<'_>, conditions: usize) -> Option<&'c mut Changes> {
-    Some(call.chain_changes()).filter(|changes| {
-        changes.conditions.remaining_capacity() > conditions
-            && changes.writes.remaining_capacity() >= 2
-    })
 }
 
 /// Whether a client's packet belongs to an established connection, as a late copy of its SYN does.

@@ -52,7 +52,7 @@ pub(super) fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
         let transitory_s = chain.timeouts.tcp_transitory_s;
         setup.wrap("chain", DeadBackend { admission: admission.clone(), transitory_s });
     }
-    setup.wrap("firewall", admission);
+    setup.wrap_whole(admission);
     Ok(())
 }
 
@@ -120,12 +120,12 @@ impl PacketFunction for Admission {
             && firewall::is_half_open(&turn.after)
         {
             // `half_open` finds the flow by this condition.
-            passage.require_unchanged(call.chain_changes())?;
+            passage.require_unchanged(call)?;
             turn.ttl_s = turn.ttl_s.map(|_| budget.timeout_s);
         }
         let claims = self.claims(&turn, call);
         if turn.ttl_s.is_some() {
-            passage.require_unchanged(call.chain_changes())?;
+            passage.require_unchanged(call)?;
             claim::pay_all(&claims, call)?;
             claims.iter().try_for_each(|claim| claim.settle(call))?;
         }

@@ -4,12 +4,10 @@
 //! table if NAT or balancer kept their entries for longer than the firewall. The segment that ends
 //! a handshake rewrites all these entries, with their usual lifetimes.
 
-use super::passage::{key_of, requested};
 use crate::extension::{Call, Halt, PacketFunction, SettingsError, Setup};
 use crate::functions::bounds::within;
 use crate::functions::firewall;
 use crate::nf::state_key::KeyKind;
-use nearstate_store::Write;
 
 /// The shortest lifetime. It outlasts the first two retransmissions of a SYN (RFC 6298).
 const TIMEOUT_S_MIN: u32 = 3;
@@ -38,14 +36,8 @@ pub(super) fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
 impl PacketFunction for ShortLives {
     fn process(&self, call: &mut Call<'_>) -> Result<(), Halt> {
         let ended = call.inner();
-        if !call.chain_changes().is_empty() && is_half_open(call)? {
-            for write in &mut call.chain_changes().writes {
-                if let Write::Put { ttl_s, .. } = write
-                    && *ttl_s == self.transitory_s
-                {
-                    *ttl_s = self.timeout_s;
-                }
-            }
+        if call.has_requests() && is_half_open(call)? {
+            call.replace_lifetime(self.transitory_s, self.timeout_s);
         }
         ended
     }
@@ -54,12 +46,8 @@ impl PacketFunction for ShortLives {
 /// Whether the connection is half-open after the packet's changes. The admission gives all changes
 /// of such a connection a condition on the firewall's entry.
 fn is_half_open(call: &mut Call<'_>) -> Result<bool, Halt> {
-    let changes = call.chain_changes();
-    let mut keys = changes.conditions.iter().map(key_of);
-    let Some(key) = keys.find(|key| key.kind() == KeyKind::Firewall as u8) else {
-        return Ok(false);
-    };
-    if let Some(write) = requested(changes, &key) {
+    let Some(key) = call.required_key(KeyKind::Firewall) else { return Ok(false) };
+    if let Some(write) = call.requested(&key) {
         return Ok(firewall::is_half_open(write.value));
     }
     let entry = call.peek(call.slot(), &key)?;

@@ -9,7 +9,7 @@ mod dead_backend;
 mod half_open;
 mod ledger;
 mod limit;
-pub(crate) mod passage;
+mod passage;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -17,7 +17,7 @@ mod window_check;
 
 pub use ledger::LimitUnit;
 
-use crate::extension::{Definition, Loss};
+use crate::extension::{Definition, Loss, Phase};
 
 /// Limits of connections and rates, and the budget of half-open connections.
 pub(crate) static LIMITS: Definition = Definition::new(
@@ -25,6 +25,7 @@ pub(crate) static LIMITS: Definition = Definition::new(
     "Limits open, new and half-open connections in the whole cluster.",
     admission::build,
 )
+.in_phase(Phase::Limits)
 .part_of("firewall")
 .states(&[ledger::COUNT, ledger::UNIT, ledger::RATE])
 .counters(&[limit::ADMITTED, admission::SKIPPED])
@@ -40,6 +41,7 @@ pub(crate) static HALF_OPEN: Definition = Definition::new(
     "Lets the entries of unfinished TCP handshakes expire soon, in all functions.",
     half_open::build,
 )
+.in_phase(Phase::Lifetimes)
 .part_of("firewall");
 
 /// The checks of TCP's numbers.
@@ -48,6 +50,7 @@ pub(crate) static TCP_WINDOW: Definition = Definition::new(
     "Drops TCP segments whose numbers are far from their connection's windows.",
     window_check::build,
 )
+.in_phase(Phase::Windows)
 .part_of("firewall")
 .counters(&[window_check::MOVES, window_check::GIVEN_UP])
 .reasons(&[window_check::OUTSIDE])

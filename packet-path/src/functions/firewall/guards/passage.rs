@@ -1,25 +1,16 @@
 //! The firewall's entry of a flow before a packet, and the write that the packet requests.
 
-use crate::extension::shared_changes::append;
 use crate::extension::{Call, Halt};
-use crate::functions::firewall::tcp_state::TcpState;
-use crate::functions::firewall::{self, Flow, FlowState};
-use crate::nf::{Changes, state_key};
+use crate::functions::firewall::{self, Flow};
+use crate::nf::state_key;
 use nearstate_placement::{FlowTuple, Side};
-use nearstate_store::{Condition, Entry, Key, Value, Write};
+use nearstate_store::{Condition, Entry, Key, Value};
 
 /// The key of a packet's flow at the firewall, and its entry before the firewall has run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Passage {
     pub(super) key: Key,
     pub(super) before: Option<Entry>,
-}
-
-/// The value and lifetime that the firewall wants to write.
-#[derive(Debug)]
-pub(crate) struct Requested<'a> {
-    pub(crate) value: &'a mut Value,
-    pub(super) ttl_s: u32,
 }
 
 impl Passage {
@@ -37,15 +28,11 @@ impl Passage {
     /// Lets the packet's changes fail if the entry has changed since [`Passage::begin`].
     ///
     /// This replaces the firewall's own condition, which comes from a later read.
-    pub(super) fn require_unchanged(&self, changes: &mut Changes) -> Result<(), Halt> {
+    pub(super) fn require_unchanged(&self, call: &mut Call<'_>) -> Result<(), Halt> {
         let Self { key, before } = *self;
-        let unchanged =
-            before.map_or(Condition::Absent(key), |entry| Condition::Version(key, entry.version));
-        match changes.conditions.iter_mut().find(|condition| key_of(condition) == key) {
-            Some(condition) => *condition = unchanged,
-            None => append(changes, |changes| changes.conditions.push(unchanged))?,
-        }
-        Ok(())
+        call.require(
+            before.map_or(Condition::Absent(key), |it| Condition::Version(key, it.version)),
+        )
     }
 }
 
@@ -67,19 +54,18 @@ impl Turn {
     pub(super) fn of(passage: &Passage, call: &mut Call<'_>) -> Option<Self> {
         let tuple = call.tuple();
         let before = passage.before.map(|entry| entry.value);
-        let write = requested(call.chain_changes(), &passage.key);
+        let opens = call.decisions().opens_flow;
+        let write = call.requested(&passage.key);
         let after = write.as_ref().map(|write| *write.value).or(before)?;
-        let Flow { state, opened_by_high, opened_from, .. } = Flow::decode(&after)?;
+        let Flow { opened_by_high, opened_from, .. } = Flow::decode(&after)?;
         let is_from_opener = (tuple.source > tuple.destination) == opened_by_high;
-        let is_reopened =
-            |old: Flow| old.state != state && state == FlowState::Tcp(TcpState::SynSent);
         Some(Self {
             before,
             after,
             ttl_s: write.map(|write| write.ttl_s),
             opening: if is_from_opener { tuple } else { tuple.reversed() },
             opened_from,
-            opens: before.as_ref().and_then(Flow::decode).is_none_or(is_reopened),
+            opens,
         })
     }
 
@@ -87,23 +73,4 @@ impl Turn {
         self.before.as_ref().is_some_and(firewall::is_half_open)
             && !firewall::is_half_open(&self.after)
     }
-}
-
-/// Returns the key that a condition is about.
-pub(super) const fn key_of(condition: &Condition) -> Key {
-    let (Condition::Absent(key)
-    | Condition::Present(key)
-    | Condition::Version(key, _)
-    | Condition::Expired(key, _)) = condition;
-    *key
-}
-
-/// Returns what the changes write under a key.
-pub(crate) fn requested<'a>(changes: &'a mut Changes, wanted: &Key) -> Option<Requested<'a>> {
-    changes.writes.iter_mut().find_map(|write| match write {
-        Write::Put { key, value, ttl_s, .. } if key == wanted => {
-            Some(Requested { value, ttl_s: *ttl_s })
-        }
-        _ => None,
-    })
 }

@@ -3,9 +3,8 @@
 //! A dropped segment changes nothing at the firewall, and does not keep the flow alive. Connections
 //! from before the checks have none, because their scales are unknown.
 
-use super::passage::{Passage, requested};
+use super::passage::Passage;
 use super::window::{Arrival, Calm, Finding, SLACK_BYTES_MAX, Span, Windows};
-use crate::extension::shared_changes::append;
 use crate::extension::{
     CachedPacket, Call, Counter, Halt, PacketFunction, Reason, SettingsError, Setup, Term,
 };
@@ -43,7 +42,7 @@ pub(super) fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
         moves: setup.counter(&MOVES, ""),
         given_up: setup.counter(&GIVEN_UP, ""),
     };
-    setup.wrap("firewall", check);
+    setup.wrap_whole(check);
     Ok(())
 }
 
@@ -65,17 +64,17 @@ impl PacketFunction for WindowCheck {
         let before = passage.before.map_or(Value::ZERO, |entry| entry.value);
         let words = self.judge(&before, segment, call)?;
         call.inner()?;
-        if let Some(write) = requested(call.chain_changes(), &passage.key) {
+        if let Some(write) = call.requested(&passage.key) {
             *write.value = firewall::with_windows(*write.value, words);
         } else if passage.before.is_some() && words != firewall::windows(&before) {
             let value = firewall::with_windows(before, words);
             let write = firewall::rewrite(passage.key, value, &self.timeouts);
-            append(call.chain_changes(), |changes| changes.writes.push(write))?;
+            call.request(|changes| changes.writes.push(write))?;
             call.count_commit(self.moves, 1);
         } else {
             return Ok(());
         }
-        passage.require_unchanged(call.chain_changes())
+        passage.require_unchanged(call)
     }
 
     fn passes_cached(&self, packet: &mut CachedPacket<'_>) -> bool {

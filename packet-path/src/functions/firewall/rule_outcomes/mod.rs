@@ -1,30 +1,25 @@
-//! What a firewall rule does besides its verdict: it counts, logs, rejects, and filters ICMP.
+//! What a firewall rule does besides its verdict: it counts, logs and rejects.
 //!
-//! The firewall decides on new flows by itself. This stage wraps it only if the rules need that.
+//! This stage wraps the firewall only if the rules need that. If a chain has no other stage of the
+//! interface, a pipe runs its plain loop and carries the outcomes out itself (`pipe/rule_counts`).
 
 #[cfg(test)]
 mod tests;
 
 use crate::extension::{
-    Call, Counter, Definition, Halt, Loss, PacketFunction, Reason, SettingsError, Setup, Term,
+    Call, Counter, Definition, Halt, Loss, PacketFunction, Phase, SettingsError, Setup, Term,
 };
-use crate::functions::firewall::tcp_state::TcpState;
-use crate::functions::firewall::{Flow, FlowState};
-use crate::nf::rules::{Action, FullRule, IcmpAnswer, Point, RuleSet};
-use crate::nf::{Changes, Packet};
-use crate::packet::headers::{icmp, icmpv6};
-use crate::packet::parsed::{IpVersion, Transport};
-use crate::verdict::DropReason;
-use nearstate_store::{Condition, Write};
+use crate::nf::decisions::RuleNumber;
+use crate::nf::rules::{Action, FullRule, RuleSet};
+use std::sync::Arc;
 
 const ALLOWED: Term = Term::new("allowed", "A rule has allowed a new flow, or an answer of ICMP.");
 const DENIED: Term = Term::new("denied", "A rule has denied or rejected the packet.");
-/// The code by which IPv4 says that a packet is too big (RFC 1191).
-const FRAGMENTATION_NEEDED: u8 = 4;
 
 pub(crate) static RULES: Definition =
     Definition::new("rules", "Counts, logs and rejects by the firewall's rules.", build)
         .part_of("firewall")
+        .in_phase(Phase::Rules)
         .counters(&[ALLOWED])
         .reasons(&[DENIED])
         .losses(&[Loss::of_node("its share of the rules' counters")]);
@@ -34,99 +29,75 @@ fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
     if let Some((section, rules)) = setup.chain().firewall.as_ref().zip(rules)
         && section.counts(rules)
     {
-        let outcome = |rule: &FullRule| match rule.action {
-            Action::Allow => Outcome::Allowed(setup.counter(&ALLOWED, rule.label())),
-            Action::Deny => Outcome::Denied(setup.labelled_reason(&DENIED, rule.label())),
-        };
-        let outcomes = rules.all().iter().map(outcome).collect();
-        setup.wrap("firewall", RuleOutcomes { rules: rules.clone(), outcomes });
+        let outcomes = rules.all().iter().map(|rule| Outcome::of(rule, setup)).collect();
+        setup.wrap_whole(RuleOutcomes { rules: rules.clone(), outcomes });
     }
     Ok(())
 }
 
+/// What follows from the decision of one rule.
 #[derive(Clone, Copy, Debug)]
-enum Outcome {
-    Allowed(Counter),
-    Denied(Reason),
+pub(crate) struct Outcome {
+    pub(crate) counter: Counter,
+    pub(crate) logs: bool,
+    /// The drop of a denying rule. It raises the counter.
+    pub(crate) denial: Option<Halt>,
 }
 
-#[derive(Debug)]
-struct RuleOutcomes {
+impl Outcome {
+    fn of(rule: &FullRule, setup: &mut Setup<'_>) -> Self {
+        let logs = rule.logs;
+        if rule.action == Action::Allow {
+            return Self { counter: setup.counter(&ALLOWED, rule.label()), logs, denial: None };
+        }
+        let reason = setup.labelled_reason(&DENIED, rule.label());
+        let denial = Some(if rule.rejects { reason.reject() } else { reason.drop() });
+        Self { counter: reason.counter(), logs, denial }
+    }
+}
+
+/// The stage around the firewall.
+#[derive(Clone, Debug)]
+pub(crate) struct RuleOutcomes {
     rules: RuleSet,
     /// One for each rule.
-    outcomes: Vec<Outcome>,
+    outcomes: Arc<[Outcome]>,
+}
+
+impl RuleOutcomes {
+    #[inline]
+    pub(crate) fn of(&self, rule: RuleNumber) -> Option<&Outcome> {
+        self.outcomes.get(rule.position())
+    }
 }
 
 impl PacketFunction for RuleOutcomes {
     fn process(&self, call: &mut Call<'_>) -> Result<(), Halt> {
-        let writes = call.chain_changes().writes.len();
+        // A function of another program may have run a firewall with other rules.
+        call.decisions().rule = None;
         let verdict = call.inner();
-        let opens = call.chain_changes().writes.len() > writes && opens_flow(call.chain_changes());
-        let flow = || Point::of_flow(call.side(), &call.tuple());
-        let point = match (verdict, icmp_answer(call.packet())) {
-            (Ok(()), Some(answer)) => flow().answering(answer),
-            (Ok(()), None) if opens => flow(),
-            (Err(halt), _) if halt.dropped_as() == Some(DropReason::RuleDenied) => flow(),
-            _ => return verdict,
-        };
-        let Some(at) = self.rules.position(&point) else { return verdict };
-        // The trace itself names the rule by which the firewall drops a packet.
-        if verdict.is_ok() {
-            call.remark(|| self.rules.words_for(at));
+        let decisions = *call.decisions();
+        let Some(rule) = decisions.rule else { return verdict };
+        let Some(&Outcome { counter, logs, denial }) = self.of(rule) else { return verdict };
+        if let Some(halt) = denial {
+            if logs {
+                call.log(counter);
+            }
+            return Err(halt);
         }
-        self.carry_out(at, opens, call)
-    }
-}
-
-impl RuleOutcomes {
-    fn carry_out(&self, at: usize, opens: bool, call: &mut Call<'_>) -> Result<(), Halt> {
-        let rule = &self.rules.all()[at];
-        match self.outcomes[at] {
-            // Of two nodes that open one flow, only one commits.
-            Outcome::Allowed(counter) if opens => {
-                call.count_commit(counter, 1);
-                if rule.logs {
-                    call.log_commit(counter);
-                }
+        call.remark(|| self.rules.words_for(rule.position()));
+        // Of two nodes that open one flow, only one commits.
+        if decisions.opens_flow {
+            call.count_commit(counter, 1);
+            if logs {
+                call.log_commit(counter);
             }
-            Outcome::Allowed(counter) => {
-                call.count(counter, 1);
-                if rule.logs {
-                    call.log(counter);
-                }
-            }
-            Outcome::Denied(reason) => {
-                if rule.logs {
-                    call.log(reason.counter());
-                }
-                return Err(if rule.rejects { reason.reject() } else { reason.drop() });
+        } else {
+            call.count(counter, 1);
+            if logs {
+                call.log(counter);
             }
         }
-        Ok(())
+        verdict
     }
-}
-
-/// Whether the firewall's request, the last of these, is for a new flow.
-fn opens_flow(changes: &Changes) -> bool {
-    let Some(Write::Put { value, .. }) = changes.writes.last() else { return false };
-    matches!(changes.conditions.last(), Some(Condition::Absent(_)))
-        || Flow::decode(value).is_some_and(|flow| flow.state == FlowState::Tcp(TcpState::SynSent))
-}
-
-#[inline]
-fn icmp_answer(packet: &Packet<'_>) -> Option<IcmpAnswer> {
-    use IpVersion::{V4, V6};
-    match packet.parsed.transport {
-        Transport::Echo { request: false } => return Some(IcmpAnswer::EchoReply),
-        Transport::IcmpError { .. } => {}
-        _ => return None,
-    }
-    let [kind, code] = *packet.frame.get(packet.parsed.transport_at.into()..)?.first_chunk()?;
-    Some(match (packet.parsed.version, kind) {
-        (V4, icmp::UNREACHABLE) if code == FRAGMENTATION_NEEDED => IcmpAnswer::TooBig,
-        (V6, icmpv6::TOO_BIG) => IcmpAnswer::TooBig,
-        (V4, icmp::UNREACHABLE) | (V6, icmpv6::UNREACHABLE) => IcmpAnswer::Unreachable,
-        (V4, icmp::TIME_EXCEEDED) | (V6, icmpv6::TIME_EXCEEDED) => IcmpAnswer::TimeExceeded,
-        _ => IcmpAnswer::ParameterProblem,
-    })
 }

@@ -10,9 +10,8 @@
 #[cfg(test)]
 mod tests;
 
-use crate::extension::shared_changes::append;
 use crate::extension::{
-    Call, Definition, Halt, Loss, PacketFunction, Reason, SettingsError, Setup, State, Term,
+    self, Call, Definition, Halt, Loss, PacketFunction, Reason, SettingsError, Setup, State, Term,
 };
 use crate::functions::balancer::balanced_life::{Place, Turn, has_ended};
 use crate::functions::balancer::load_balancer::{Choice, Phase, segment};
@@ -42,6 +41,7 @@ const fn state(kind: u8, name: &'static str, meaning: &'static str) -> State {
 
 pub(crate) static FORWARDS: Definition =
     Definition::new("forwards", "Lets several port forwards lead to one inside endpoint.", build)
+        .in_phase(extension::Phase::Translation)
         .part_of("nat")
         .states(&[
             state(CALL, "forward-call", "A client's flow to one of several such forwards."),
@@ -54,7 +54,7 @@ fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
     let map = setup.built().nat().map(|nat| nat.static_map());
     if let Some(map) = map.filter(|map| map.has_shared_ends()) {
         let taken = setup.reason(&TAKEN).of_class(DropReason::NoMapping);
-        setup.wrap("nat", Forwards { map: map.clone(), timeouts: setup.chain().timeouts, taken });
+        setup.wrap_whole(Forwards { map: map.clone(), timeouts: setup.chain().timeouts, taken });
     }
     Ok(())
 }
@@ -125,7 +125,7 @@ impl Forwards {
             });
         }
         let (of_client, of_server) = Phase::at_first(segment);
-        append(call.chain_changes(), |changes| {
+        call.request(|changes| {
             let unchanged = answer.map(|it| Condition::Version(answer_key, it.version));
             changes.conditions.push(unchanged.unwrap_or(Condition::Absent(answer_key)));
             changes.writes.extend(rival.map(|to| Write::Delete(partner(&answer_key, to))));
@@ -158,7 +158,7 @@ impl Forwards {
     ) -> Result<(), Halt> {
         let Some(turn) = turn else { return Ok(()) };
         let other = Place { key: partner(&key, Choice::decode(&entry.value).to), to: key.ends().1 };
-        append(call.chain_changes(), |it| turn.request(key, entry, other, &self.timeouts, it))?;
+        call.request(|it| turn.request(key, entry, other, &self.timeouts, it))?;
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
-//! Traces a packet through a chain with functions of the interface.
+//! Traces the passes of a packet through the functions of a chain.
 //!
-//! Such a packet may need several commits. The trace shows its first pass, and each later one that
+//! A packet may need several commits. The trace shows its first pass, and each later one that
 //! requests a change or drops it.
 
 use super::simulated_commit::SimulatedCommit;
@@ -39,7 +39,14 @@ impl Reader for Recorder<'_> {
     }
 
     fn observe(&mut self, sight: Sight) {
-        self.records.push(match sight {
+        let record = match sight {
+            Sight::Denies { number, text } => {
+                // The dashboard finds the rule by this line, below the firewall's read.
+                if let Some(TraceRecord::Read { meaning, .. }) = self.records.last_mut() {
+                    meaning.push_str(&format!("\n  rule    number {number}: {text}"));
+                }
+                return;
+            }
             Sight::Begins(function) => {
                 self.step = self.steps.min(self.step + 1);
                 TraceRecord::Step { number: self.step, of: self.steps, function }
@@ -49,7 +56,8 @@ impl Reader for Recorder<'_> {
                 let translated = (after != before).then_some((before, after));
                 TraceRecord::Spoken { verdict, changes: asks, translated }
             }
-        });
+        };
+        self.records.push(record);
     }
 }
 
