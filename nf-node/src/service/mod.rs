@@ -53,7 +53,7 @@ pub use messages::feedback::{
     Mode as FeedbackMode, Order as DecisionOrder, Party, REPORTS_MAX, Report as ServiceReport,
 };
 pub use messages::file_transfer::{FileMessage, FilePart, PartialFile};
-pub use messages::node_steering::NodeSteering;
+pub use messages::node_steering::{NodeSteering, SteeringQuestion};
 pub use messages::routing_log::recode_routing_message;
 pub use messages::tenants::{
     TenantAnswer, TenantAtNode, TenantChange, TenantOutcome, TenantQuestion, TenantRoom,

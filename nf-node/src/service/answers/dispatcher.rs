@@ -36,10 +36,10 @@ impl AppHandler for Dispatcher {
     fn handle(&self, from: Option<NodeId>, message: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
         let answers = self.0.clone();
         Box::pin(async move {
-            if let Some(answer) = ask_feature(&answers.state, from.into(), &message).await {
-                return answer.unwrap_or_else(|refusal| refusal.encode(RefusalForm::Text));
-            }
-            match ControlMessage::decode(&message, answers.state.profile.level) {
+            let NodeState { features, profile, .. } = &answers.state;
+            let feature_of =
+                |name: &str| features.iter().position(|it| it.questions().contains(&name));
+            match ControlMessage::decode(&message, profile.level, feature_of) {
                 Ok(message) => {
                     let form = message.refusal_form();
                     let answer = dispatch(&answers, from.into(), message).await;
@@ -55,28 +55,17 @@ impl AppHandler for Dispatcher {
     }
 }
 
-/// Returns `None` unless the message is the question of a feature. Level 0 has no JSON text.
-async fn ask_feature(
-    state: &NodeState,
-    caller: Caller,
-    message: &[u8],
-) -> Option<Result<Vec<u8>, Refusal>> {
-    let Envelope { name, tenant, text } =
-        Envelope::open(message).filter(|_| state.profile.level > 0)?;
-    let feature = state.features.iter().find(|it| it.questions().contains(&name))?;
-    Some(match state.asked_tenant(tenant) {
-        Ok(tenant) => feature.answer(state, Asked { caller, tenant, text }).await,
-        Err(refusal) => Err(refusal),
-    })
-}
-
 async fn dispatch(
     answers: &Answers,
     caller: Caller,
-    message: ControlMessage,
+    message: ControlMessage<'_>,
 ) -> Result<Vec<u8>, Refusal> {
     let Answers { state, witnesses, copies, .. } = answers;
     Ok(match message {
+        ControlMessage::Feature { at, envelope: Envelope { tenant, text, .. } } => {
+            let asked = Asked { caller, tenant: state.asked_tenant(tenant)?, text };
+            state.features[at].answer(state, asked).await?
+        }
         ControlMessage::Request(request) => {
             answer_request(answers, caller, request).await?.within_limits().encode()
         }

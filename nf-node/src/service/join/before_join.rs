@@ -7,14 +7,12 @@
 
 use super::last_settings::exchange;
 use super::last_settings::saved::SavedSettings;
-use crate::service::messages::control_message::ControlMessage;
 use crate::service::messages::file_transfer::FileMessage;
 use crate::service::messages::refusal::{Refusal, RefusalForm};
 use crate::service::state::error::NodeError;
 use crate::service::state::shelf::Shelf;
 use nearstate_placement::limits::MEMBERS_MAX;
 use nearstate_placement::messages::questions::{Answer, Presence, Question};
-use nearstate_placement::system::settings::LEVEL;
 use nearstate_store::NodeId;
 use nearstate_store::host::world::{Bound, Listener};
 use nearstate_store::server::before_join;
@@ -82,8 +80,8 @@ impl AppHandler for SharedPresence {
                 exchange::answer_part(shelf, digest, offset).await.unwrap_or(refusal)
             });
         }
-        let answer = match ControlMessage::decode(&request, LEVEL) {
-            Ok(ControlMessage::Question(Question::Presence { from })) => {
+        let answer = match Question::decode(&request) {
+            Ok(Question::Presence { from }) => {
                 let mut exchanged = self.lock();
                 from.iter().for_each(|caller| exchanged.record(caller));
                 Answer::Presence(exchanged.presence.clone()).encode()

@@ -1,8 +1,8 @@
-//! Decodes the control messages that belong to no feature. The first byte tells the encoding.
+//! Finds the handler of a control message. The first byte tells the encoding.
 //!
 //! | first byte | message |
 //! |---|---|
-//! | `{` | JSON text: a [`BackupRequest`], a [`Question`], or another small question |
+//! | `{` | JSON text. Its first key selects a feature, one of [`FAMILIES`], or else [`Question`] |
 //! | [`FILE_STATE_BYTE`] | the state of a durable node's files |
 //! | [`dry_run::DRY_RUN_BYTE`] | a dry run of a transaction |
 //! | 0xb2 | a [`LogMessage`] |
@@ -14,9 +14,10 @@
 
 use super::drained_ports::DrainQuestion;
 use super::dry_run;
+use super::envelope::{Envelope, names_of};
 use super::file_transfer::FileMessage;
 use super::live::LiveQuestion;
-use super::node_steering::NodeSteering;
+use super::node_steering::{NodeSteering, SteeringQuestion};
 use super::placement::PlacementQuestion;
 use super::refusal::{Refusal, RefusalForm};
 use super::routing_log::LogMessage;
@@ -64,7 +65,9 @@ impl From<Option<NodeId>> for Caller {
 
 /// A control message to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ControlMessage {
+pub(crate) enum ControlMessage<'a> {
+    /// A question that the feature at this position decodes and answers.
+    Feature { at: usize, envelope: Envelope<'a> },
     /// A request of release 0.1.0.
     Request(Request),
     /// A question about the node or its cluster, or a change of the cluster.
@@ -100,34 +103,65 @@ pub(crate) struct Unreadable {
     pub(crate) form: RefusalForm,
 }
 
-impl ControlMessage {
+/// An enum of questions that the node answers itself.
+struct Family {
+    names: fn() -> &'static [&'static str],
+    decode: fn(&[u8]) -> Option<ControlMessage<'static>>,
+}
+
+/// All such enums apart from [`Question`].
+const FAMILIES: [Family; 7] = [
+    Family {
+        names: names_of::<BackupRequest>,
+        decode: |text| BackupRequest::decode(text).ok().map(ControlMessage::Backup),
+    },
+    Family {
+        names: names_of::<DrainQuestion>,
+        decode: |text| DrainQuestion::decode(text).map(ControlMessage::Drain),
+    },
+    Family {
+        names: names_of::<RecordQuestion>,
+        decode: |text| RecordQuestion::decode(text).ok().map(ControlMessage::Records),
+    },
+    Family {
+        names: names_of::<PlacementQuestion>,
+        decode: |text| PlacementQuestion::decode(text).map(ControlMessage::Placement),
+    },
+    Family {
+        names: names_of::<SteeringQuestion>,
+        decode: |text| NodeSteering::is_question(text).then_some(ControlMessage::Steering),
+    },
+    Family {
+        names: names_of::<LiveQuestion>,
+        decode: |text| LiveQuestion::decode(text).map(ControlMessage::Live),
+    },
+    Family {
+        names: names_of::<TenantQuestion>,
+        decode: |text| TenantQuestion::decode(text).map(ControlMessage::Tenants),
+    },
+];
+
+impl<'a> ControlMessage<'a> {
     /// Decodes a message for a node that knows the levels up to `level`. Level 0 has no JSON text.
-    pub(crate) fn decode(message: &[u8], level: u32) -> Result<Self, Unreadable> {
+    /// `feature_of` returns the position of the feature that answers a question of this name.
+    pub(crate) fn decode(
+        message: &'a [u8],
+        level: u32,
+        feature_of: impl Fn(&str) -> Option<usize>,
+    ) -> Result<Self, Unreadable> {
         let unreadable =
             |reason: String, form| Unreadable { refusal: Refusal::for_good(reason), form };
         if level > 0 && questions::is_text(message) {
-            if let Ok(request) = BackupRequest::decode(message) {
-                return Ok(Self::Backup(request));
-            }
-            if let Some(question) = DrainQuestion::decode(message) {
-                return Ok(Self::Drain(question));
-            }
-            if let Ok(question) = RecordQuestion::decode(message) {
-                return Ok(Self::Records(question));
-            }
-            if let Some(question) = PlacementQuestion::decode(message) {
-                return Ok(Self::Placement(question));
-            }
-            if NodeSteering::is_question(message) {
-                return Ok(Self::Steering);
-            }
-            if let Some(question) = LiveQuestion::decode(message) {
-                return Ok(Self::Live(question));
-            }
-            if let Some(question) = TenantQuestion::decode(message) {
-                return Ok(Self::Tenants(question));
-            }
-            return Question::decode(message).map(Self::Question).map_err(|error| Unreadable {
+            let by_name = Envelope::open(message).and_then(|envelope| {
+                if let Some(at) = feature_of(envelope.name) {
+                    return Some(Self::Feature { at, envelope });
+                }
+                let family = FAMILIES.iter().find(|it| (it.names)().contains(&envelope.name))?;
+                (family.decode)(message)
+            });
+            // `Question` also words each refusal, and takes `settings` without the key `records`.
+            let question = || Question::decode(message).map(Self::Question);
+            return by_name.map_or_else(question, Ok).map_err(|error| Unreadable {
                 refusal: Refusal::of_question(error),
                 form: RefusalForm::Text,
             });
@@ -153,13 +187,15 @@ impl ControlMessage {
     /// Returns the form in which the sender expects a refusal.
     pub(crate) const fn refusal_form(&self) -> RefusalForm {
         match self {
-            Self::Question(_)
+            Self::Feature { .. }
+            | Self::Question(_)
             | Self::Drain(_)
             | Self::Records(_)
+            | Self::Placement(_)
+            | Self::Steering
             | Self::Live(_)
             | Self::Tenants(_)
-            | Self::Steering => RefusalForm::Text,
-            Self::Placement(_) | Self::Log(_) => RefusalForm::Text,
+            | Self::Log(_) => RefusalForm::Text,
             Self::Backup(_) => RefusalForm::Backup,
             Self::Request(_) | Self::File(_) | Self::FileState(_) | Self::DryRun { .. } => {
                 RefusalForm::Archive
@@ -172,7 +208,12 @@ impl ControlMessage {
 mod tests {
     use super::*;
     use nearstate_placement::system::settings::LEVEL;
-    use nearstate_store::{Key, TransactionId, Write};
+    use nearstate_store::{Key, TenantId, TransactionId, Write};
+    use std::collections::BTreeSet;
+
+    fn decode(bytes: &[u8]) -> Result<ControlMessage<'_>, Unreadable> {
+        ControlMessage::decode(bytes, LEVEL, |name| (name == "backend-census").then_some(2))
+    }
 
     fn transaction() -> Transaction {
         Transaction {
@@ -214,11 +255,47 @@ mod tests {
                 RefusalForm::Archive,
             ),
         ] {
-            assert_eq!(ControlMessage::decode(&bytes, LEVEL).as_ref(), Ok(&expected));
+            assert_eq!(decode(&bytes).as_ref(), Ok(&expected));
             assert_eq!(expected.refusal_form(), form, "{expected:?}");
-            let cut = ControlMessage::decode(&bytes[..bytes.len() - 1], LEVEL);
+            let cut = decode(&bytes[..bytes.len() - 1]);
             assert!(cut.is_err(), "{expected:?} without its last byte");
         }
+    }
+
+    #[test]
+    fn the_first_key_selects_the_handler() {
+        let of_tenant = |question| LiveQuestion::OfTenant { id: 7, question: Box::new(question) };
+        let text = r#"{"backend-census":{}}"#;
+        let census = |tenant| ControlMessage::Feature {
+            at: 2,
+            envelope: Envelope { name: "backend-census", tenant, text },
+        };
+        let functions = of_tenant(LiveQuestion::Functions {});
+        let settings = Question::Settings { newer_than: (2, 1), wait_ms: 0 };
+        let records = RecordQuestion::Settings { newer_than: (2, 1), wait_ms: 0, records: 3 };
+        let drain = DrainQuestion::DrainedPorts { shard: 1 };
+        let placement = PlacementQuestion::Preferences {};
+        let tenants = TenantQuestion::RemoveEdge {};
+        for (bytes, expected) in [
+            (text.into(), census(None)),
+            (of_tenant(LiveQuestion::BackendCensus {}).encode(), census(Some(TenantId(7)))),
+            (functions.encode(), ControlMessage::Live(functions)),
+            (settings.encode(), ControlMessage::Question(settings)),
+            (records.encode(), ControlMessage::Records(records)),
+            (drain.encode(), ControlMessage::Drain(drain)),
+            (placement.encode(), ControlMessage::Placement(placement)),
+            (tenants.encode(), ControlMessage::Tenants(tenants)),
+        ] {
+            assert_eq!(decode(&bytes), Ok(expected));
+        }
+        assert!(decode(br#"{"of-tenant":{"id":7,"question":{"remove-edge":{}}}}"#).is_err());
+    }
+
+    #[test]
+    fn only_settings_is_the_name_of_two_questions() {
+        let mut names = BTreeSet::from_iter(names_of::<Question>());
+        let all = FAMILIES.iter().flat_map(|it| (it.names)());
+        assert_eq!(Vec::from_iter(all.filter(|name| !names.insert(*name))), [&"settings"]);
     }
 
     #[test]
@@ -234,7 +311,7 @@ mod tests {
             (br#"{"copy-shard":{}}"#, LEVEL, RefusalForm::Text, NO_QUESTION),
             (br#"{"levels":{}}"#, 0, RefusalForm::Archive, NO_REQUEST),
         ] {
-            let unreadable = ControlMessage::decode(bytes, level).unwrap_err();
+            let unreadable = ControlMessage::decode(bytes, level, |_| None).unwrap_err();
             let reason = unreadable.refusal.to_string();
             assert!(reason.starts_with(begins), "{bytes:?}: {reason}");
             assert_eq!(unreadable, Unreadable { refusal: Refusal::for_good(reason), form });

@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 /// Most bytes of either message.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
-#[derive(Serialize, Deserialize)]
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Question {
+pub enum SteeringQuestion {
     Steering {},
 }
 
@@ -47,11 +48,12 @@ impl NodeSteering {
     /// Returns the control message that asks a node for its values.
     #[must_use]
     pub fn question() -> Vec<u8> {
-        serde_json::to_vec(&Question::Steering {}).expect("plain values can be written as JSON")
+        serde_json::to_vec(&SteeringQuestion::Steering {})
+            .expect("plain values can be written as JSON")
     }
 
     pub(crate) fn is_question(text: &[u8]) -> bool {
-        text.len() <= MESSAGE_BYTES_MAX && serde_json::from_slice::<Question>(text).is_ok()
+        text.len() <= MESSAGE_BYTES_MAX && serde_json::from_slice::<SteeringQuestion>(text).is_ok()
     }
 
     /// Encodes the values as a node's answer.
