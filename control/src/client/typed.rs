@@ -1,39 +1,59 @@
 //! Sends the questions that declare the type of their answer.
 
-use super::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError};
-use nearstate_nf_node::service::typed::TypedQuestion;
-use nearstate_store::TenantId;
+use super::{ClusterClient, Message, Peer, RequestError};
+use nearstate_nf_node::service::typed::{About, Declined, TypedQuestion};
+use serde::Serialize;
 use std::time::Duration;
 
-/// A question with the tenant that it is about.
-pub(crate) struct About<Q> {
-    tenant: Option<TenantId>,
-    question: Q,
-}
-
-impl<Q: TypedQuestion> Message for About<Q> {
-    type Answer = Q::Answer;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.question.encode_about(self.tenant)
-    }
-
-    fn read_answer(bytes: &[u8], node: &Peer) -> Result<Q::Answer, RequestError> {
-        serde_json::from_slice(bytes).map_err(|_| RequestError::TooOld(node.clone()))
-    }
-
-    fn timeout(&self) -> Duration {
-        ANSWER_TIMEOUT
-    }
-
-    fn is_read_only(&self) -> bool {
-        true
+impl RequestError {
+    pub(super) fn of_declined(node: Peer, declined: Declined) -> Self {
+        match declined {
+            Declined::Refused { reason, retry } => Self::Refused { node, reason, retry },
+            Declined::TooOld => Self::TooOld(node),
+            Declined::Unexpected => Self::Unexpected(node),
+        }
     }
 }
+
+/// Implements [`Message`] by the declaration of a question.
+macro_rules! declared {
+    ($question:ty $(, $($generics:tt)*)?) => {
+        impl$($($generics)*)? Message for $question {
+            type Answer = <Self as TypedQuestion>::Answer;
+
+            fn to_bytes(&self) -> Vec<u8> {
+                TypedQuestion::to_bytes(self)
+            }
+
+            fn read_answer(bytes: &[u8], node: &Peer) -> Result<Self::Answer, RequestError> {
+                <Self as TypedQuestion>::read_answer(bytes)
+                    .map_err(|it| RequestError::of_declined(node.clone(), it))
+            }
+
+            fn timeout(&self) -> Duration {
+                self.terms().timeout
+            }
+
+            fn duration(&self) -> Duration {
+                self.terms().duration
+            }
+
+            fn is_read_only(&self) -> bool {
+                self.terms().is_read_only
+            }
+
+            fn is_repeatable(&self) -> bool {
+                self.terms().is_repeatable
+            }
+        }
+    };
+}
+
+declared!(About<Q>, <Q: TypedQuestion + Serialize>);
 
 impl ClusterClient {
     /// Makes a question one about this client's tenant.
-    pub(crate) fn about<Q: TypedQuestion>(&self, question: Q) -> About<Q> {
+    pub(crate) fn about<Q>(&self, question: Q) -> About<Q> {
         About { tenant: self.tenant.as_ref().map(|tenant| tenant.id()), question }
     }
 }

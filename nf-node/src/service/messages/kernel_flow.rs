@@ -1,6 +1,7 @@
 //! Asks a node what its kernel path does with a flow. Both messages are JSON text. A node of an
 //! earlier release refuses the question, and has no kernel path.
 
+use super::typed::{Declined, TypedQuestion};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -92,5 +93,17 @@ impl KernelAnswer {
     #[must_use]
     pub fn decode(text: &[u8]) -> Option<Self> {
         decode(text)
+    }
+}
+
+impl TypedQuestion for KernelQuestion {
+    type Answer = KernelAnswer;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<KernelAnswer, Declined> {
+        serde_json::from_slice(bytes).map_err(|_| Declined::TooOld)
     }
 }

@@ -1,30 +1,130 @@
-//! Questions that declare the type of their answer, so that clients need no code for each.
+//! What each question declares, so that clients need no code for it: its answer and its terms.
 //!
-//! Such a question only reads. It is JSON text, and reaches its feature with the asked tenant.
+//! A declaration stands beside its enum and the limits of its sizes. Those of enums from other
+//! crates and layers stand here.
 #![doc(hidden)]
 
 use super::detours::encode;
-use super::kernel_flow::{KernelAnswer, KernelQuestion};
 use core::net::Ipv4Addr;
+use core::time::Duration;
+use nearstate_placement::messages::api::Response;
+use nearstate_placement::messages::questions::Answer;
 use nearstate_placement::messages::store_api::HeldPools;
 use nearstate_store::TenantId;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// An enum with one variant for each question.
-pub trait TypedQuestion: Serialize + DeserializeOwned + Sync {
-    type Answer: Serialize + DeserializeOwned + Send;
+/// Timeout for each step of a connection, and for an answer that a node has at hand.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for the answer to a question, which may include a change that all replicas store.
+pub const QUESTION_TIMEOUT: Duration = Duration::from_secs(8);
 
-    /// Returns the bytes on the wire. `None` asks about the tenant `default`.
-    fn encode_about(&self, tenant: Option<TenantId>) -> Vec<u8> {
-        let Some(TenantId(id)) = tenant else { return encode(self) };
-        encode(&serde_json::json!({ "of-tenant": { "id": id, "question": self } }))
+/// A control message that a node answers. Most are enums with one variant for each question.
+pub trait TypedQuestion: Sync {
+    type Answer: Send;
+
+    /// Returns the bytes on the wire.
+    fn to_bytes(&self) -> Vec<u8>;
+
+    /// Decodes and checks the answer of a node. A refusal is an error.
+    fn read_answer(bytes: &[u8]) -> Result<Self::Answer, Declined>;
+
+    fn terms(&self) -> Terms {
+        Terms::reads(ANSWER_TIMEOUT)
     }
 }
 
-impl TypedQuestion for KernelQuestion {
-    type Answer = KernelAnswer;
+/// How long a client waits for an answer, and whether it may ask again.
+#[derive(Clone, Copy, Debug)]
+pub struct Terms {
+    pub timeout: Duration,
+    /// How long the node works on purpose before it answers. That time is no long wait.
+    pub duration: Duration,
+    /// Whether the message changes nothing, so that a second node may always get it.
+    pub is_read_only: bool,
+    /// Whether a second copy changes nothing if the first one has taken effect.
+    pub is_repeatable: bool,
+}
+
+impl Terms {
+    /// The terms of an order that must not arrive twice.
+    pub(super) const fn once(timeout: Duration) -> Self {
+        Self { timeout, duration: Duration::ZERO, is_read_only: false, is_repeatable: false }
+    }
+
+    pub(super) const fn repeatable(timeout: Duration) -> Self {
+        Self { is_repeatable: true, ..Self::once(timeout) }
+    }
+
+    pub(super) const fn reads(timeout: Duration) -> Self {
+        Self { is_read_only: true, ..Self::repeatable(timeout) }
+    }
+}
+
+/// What a node has sent in place of an answer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Declined {
+    Refused {
+        reason: String,
+        retry: bool,
+    },
+    /// The node's release does not know the question.
+    TooOld,
+    Unexpected,
+}
+
+impl Declined {
+    /// Reads the refusal of a JSON question.
+    pub(super) fn of_text(bytes: &[u8]) -> Self {
+        match Answer::decode(bytes) {
+            Ok(Answer::Refused { reason, retry }) => Self::Refused { reason, retry },
+            // A node that does not know a question refuses it in the form of release 0.1.0.
+            Err(_) if Response::decode(bytes).is_ok() => Self::TooOld,
+            _ => Self::Unexpected,
+        }
+    }
+
+    /// Does the same for a question that only earlier releases refuse for good.
+    pub(super) fn too_old_if_final(bytes: &[u8]) -> Self {
+        match Self::of_text(bytes) {
+            Self::Refused { retry: false, .. } => Self::TooOld,
+            other => other,
+        }
+    }
+
+    /// Does the same for a question that earlier releases refuse with one of these beginnings.
+    pub(super) fn too_old_if_begins(bytes: &[u8], words: &[&str]) -> Self {
+        match Self::of_text(bytes) {
+            Self::Refused { reason, .. } if words.iter().any(|it| reason.starts_with(it)) => {
+                Self::TooOld
+            }
+            other => other,
+        }
+    }
+}
+
+/// A question to a feature, with its tenant. `None` stands for `default`.
+#[derive(Debug)]
+pub struct About<Q> {
+    pub tenant: Option<TenantId>,
+    pub question: Q,
+}
+
+impl<Q: TypedQuestion + Serialize> TypedQuestion for About<Q> {
+    type Answer = Q::Answer;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        let Some(TenantId(id)) = self.tenant else { return self.question.to_bytes() };
+        encode(&serde_json::json!({ "of-tenant": { "id": id, "question": &self.question } }))
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<Q::Answer, Declined> {
+        Q::read_answer(bytes)
+    }
+
+    fn terms(&self) -> Terms {
+        self.question.terms()
+    }
 }
 
 /// Asks for the use of a further tenant's external ports.
@@ -44,4 +144,12 @@ pub struct TenantPorts {
 
 impl TypedQuestion for PortQuestion {
     type Answer = TenantPorts;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<TenantPorts, Declined> {
+        serde_json::from_slice(bytes).map_err(|_| Declined::TooOld)
+    }
 }
