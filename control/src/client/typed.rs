@@ -49,6 +49,7 @@ macro_rules! declared {
     };
 }
 
+declared!(nearstate_nf_node::service::placement::PlacementQuestion);
 declared!(About<Q>, <Q: TypedQuestion + Serialize>);
 
 impl ClusterClient {

@@ -1,6 +1,7 @@
 //! Questions about the placement and the load of slots, and their answers. All are JSON text.
 //! Releases up to 0.2.0 refuse the questions.
 
+use super::typed::{ANSWER_TIMEOUT, Declined, QUESTION_TIMEOUT, Terms, TypedQuestion};
 use core::time::Duration;
 use nearstate_placement::limits::SLOTS_MAX;
 use nearstate_placement::planning::preferences::Preferences;
@@ -104,6 +105,32 @@ impl PlacementAnswer {
     #[must_use]
     pub fn decode(text: &[u8]) -> Option<Self> {
         (text.len() <= ANSWER_BYTES_MAX).then(|| serde_json::from_slice(text).ok())?
+    }
+}
+
+impl TypedQuestion for PlacementQuestion {
+    type Answer = PlacementAnswer;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<PlacementAnswer, Declined> {
+        // Release 0.2.0 begins its refusal like this.
+        let unknown = ["this release cannot answer the question"];
+        PlacementAnswer::decode(bytes).ok_or_else(|| Declined::too_old_if_begins(bytes, &unknown))
+    }
+
+    fn terms(&self) -> Terms {
+        match self {
+            Self::Preferences {} | Self::SlotLoads { .. } => Terms::reads(ANSWER_TIMEOUT),
+            Self::PlanRebalance { window_ms } => {
+                let duration = Duration::from_millis((*window_ms).into());
+                Terms { duration, ..Terms::reads(duration + SCAN_TIMEOUT + QUESTION_TIMEOUT) }
+            }
+            // A second copy of a plan orders only the moves that are missing.
+            Self::Rebalance(_) => Terms::repeatable(GROWTH_TIMEOUT + QUESTION_TIMEOUT),
+        }
     }
 }
 
