@@ -1,13 +1,10 @@
 //! Reads and changes the records of a cluster: tokens, failure domains, drains and the like.
 
-use super::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, To};
-use crate::client::message::QUESTION_TIMEOUT;
-use nearstate_placement::messages::questions::Question;
+use super::{ClusterClient, RequestError, To};
 use nearstate_placement::messages::records::{RecordAnswer, RecordQuestion};
 use nearstate_placement::system::records::{
     CHANGE_BYTES_MAX, RecordChange, RecordRefusal, Records,
 };
-use std::time::Duration;
 use thiserror::Error;
 
 /// Time that a node waits for newer records before it answers that there are none.
@@ -23,40 +20,6 @@ pub enum RecordsError {
     /// The request has failed. The change may still take effect.
     #[error(transparent)]
     Request(#[from] RequestError),
-}
-
-impl Message for RecordQuestion {
-    type Answer = RecordAnswer;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode()
-    }
-
-    fn read_answer(bytes: &[u8], node: &Peer) -> Result<RecordAnswer, RequestError> {
-        RecordAnswer::decode(bytes).map_err(|_| match Question::read_answer(bytes, node) {
-            // Release 0.2.0 refuses the question for good.
-            Err(RequestError::Refused { retry: false, .. }) => RequestError::TooOld(node.clone()),
-            Err(error) => error,
-            Ok(_) => RequestError::Unexpected(node.clone()),
-        })
-    }
-
-    fn timeout(&self) -> Duration {
-        match self {
-            Self::Records { wait_ms, .. } => {
-                ANSWER_TIMEOUT + Duration::from_millis(u64::from(*wait_ms))
-            }
-            _ => QUESTION_TIMEOUT,
-        }
-    }
-
-    fn is_read_only(&self) -> bool {
-        !matches!(self, Self::ChangeRecords(_))
-    }
-
-    fn is_repeatable(&self) -> bool {
-        !matches!(self, Self::ChangeRecords(change) if !change.is_repeatable())
-    }
 }
 
 impl ClusterClient {

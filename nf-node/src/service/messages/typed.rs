@@ -9,6 +9,7 @@ use core::net::Ipv4Addr;
 use core::time::Duration;
 use nearstate_placement::messages::api::Response;
 use nearstate_placement::messages::questions::Answer;
+use nearstate_placement::messages::records::{RecordAnswer, RecordQuestion};
 use nearstate_placement::messages::store_api::HeldPools;
 use nearstate_store::TenantId;
 use serde::{Deserialize, Serialize};
@@ -151,5 +152,28 @@ impl TypedQuestion for PortQuestion {
 
     fn read_answer(bytes: &[u8]) -> Result<TenantPorts, Declined> {
         serde_json::from_slice(bytes).map_err(|_| Declined::TooOld)
+    }
+}
+
+impl TypedQuestion for RecordQuestion {
+    type Answer = RecordAnswer;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<RecordAnswer, Declined> {
+        RecordAnswer::decode(bytes).map_err(|_| Declined::too_old_if_final(bytes))
+    }
+
+    fn terms(&self) -> Terms {
+        match self {
+            Self::Records { wait_ms, .. } => {
+                Terms::reads(ANSWER_TIMEOUT + Duration::from_millis((*wait_ms).into()))
+            }
+            Self::ChangeRecords(it) if it.is_repeatable() => Terms::repeatable(QUESTION_TIMEOUT),
+            Self::ChangeRecords(_) => Terms::once(QUESTION_TIMEOUT),
+            _ => Terms::reads(QUESTION_TIMEOUT),
+        }
     }
 }
