@@ -51,6 +51,7 @@ macro_rules! declared {
 
 declared!(nearstate_nf_node::service::placement::PlacementQuestion);
 declared!(nearstate_placement::messages::records::RecordQuestion);
+declared!(nearstate_nf_node::service::FeedbackQuestion);
 declared!(About<Q>, <Q: TypedQuestion + Serialize>);
 
 impl ClusterClient {

@@ -1,13 +1,11 @@
 //! The decisions of the feedback, and the reports of services that feed it.
 
-use crate::client::{ClusterClient, Message, Peer, QUESTION_TIMEOUT, RequestError, To};
+use crate::client::{ClusterClient, Peer, RequestError, To};
 use nearstate_nf_node::service::{
     Decision, DecisionAction, DecisionOrder, FeedbackAnswer, FeedbackMode, FeedbackQuestion,
     FeedbackRefusal, Party, REPORTS_MAX, ServiceReport,
 };
-use nearstate_placement::messages::questions::Question;
 use serde::Serialize;
-use std::time::Duration;
 use thiserror::Error;
 use utoipa::ToSchema;
 
@@ -116,36 +114,6 @@ impl DecisionList {
             ),
             _ => None,
         }
-    }
-}
-
-impl Message for FeedbackQuestion {
-    type Answer = FeedbackAnswer;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode()
-    }
-
-    fn read_answer(bytes: &[u8], node: &Peer) -> Result<FeedbackAnswer, RequestError> {
-        FeedbackAnswer::decode(bytes).ok_or_else(|| match Question::read_answer(bytes, node) {
-            // Nodes that know the question refuse it by a `FeedbackAnswer`, or only for now.
-            Err(RequestError::Refused { retry: false, .. }) => RequestError::TooOld(node.clone()),
-            other => other.err().unwrap_or_else(|| RequestError::Unexpected(node.clone())),
-        })
-    }
-
-    fn timeout(&self) -> Duration {
-        QUESTION_TIMEOUT
-    }
-
-    fn is_read_only(&self) -> bool {
-        matches!(self, Self::ListDecisions { .. })
-    }
-
-    /// A decision replaces the same one, but each copy of a report counts.
-    fn is_repeatable(&self) -> bool {
-        matches!(self, Self::AddDecision { .. } | Self::RemoveDecisions { .. })
-            || self.is_read_only()
     }
 }
 

@@ -2,6 +2,7 @@
 //! release refuses them.
 
 use super::live::{decode, encode};
+use super::typed::{Declined, QUESTION_TIMEOUT, Terms, TypedQuestion};
 pub use crate::functions::feedback::decision::{Action, Decision};
 pub use crate::functions::feedback::orders::{Order, Party};
 pub use crate::functions::feedback::reports::{REPORTS_MAX, Report};
@@ -147,5 +148,29 @@ impl SignalsPiece {
 
     pub(crate) fn decode(text: &[u8]) -> Option<Self> {
         decode(text, ANSWER_BYTES_MAX)
+    }
+}
+
+impl TypedQuestion for FeedbackQuestion {
+    type Answer = FeedbackAnswer;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<FeedbackAnswer, Declined> {
+        // Nodes that know the question refuse it by a `FeedbackAnswer`, or only for now.
+        FeedbackAnswer::decode(bytes).ok_or_else(|| Declined::too_old_if_final(bytes))
+    }
+
+    fn terms(&self) -> Terms {
+        match self {
+            Self::ListDecisions { .. } => Terms::reads(QUESTION_TIMEOUT),
+            // A decision replaces the same one, but each copy of a report counts.
+            Self::AddDecision { .. } | Self::RemoveDecisions { .. } => {
+                Terms::repeatable(QUESTION_TIMEOUT)
+            }
+            Self::NoteReports { .. } | Self::TakeSignals { .. } => Terms::once(QUESTION_TIMEOUT),
+        }
     }
 }
