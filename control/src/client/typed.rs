@@ -52,6 +52,7 @@ macro_rules! declared {
 declared!(nearstate_nf_node::service::placement::PlacementQuestion);
 declared!(nearstate_placement::messages::records::RecordQuestion);
 declared!(nearstate_nf_node::service::FeedbackQuestion);
+declared!(nearstate_nf_node::service::TenantQuestion);
 declared!(About<Q>, <Q: TypedQuestion + Serialize>);
 
 impl ClusterClient {

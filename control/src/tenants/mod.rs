@@ -6,51 +6,11 @@ pub(crate) mod report;
 pub(crate) mod scope;
 pub(crate) mod usage;
 
-use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, To};
+use crate::client::{ClusterClient, RequestError, To};
 use nearstate_nf_node::config::tenant::{Roster, Tenant, TenantVersion};
 use nearstate_nf_node::service::{TenantAnswer, TenantChange, TenantOutcome, TenantQuestion};
 use nearstate_placement::messages::pages::PageCopy;
-use nearstate_placement::messages::questions::Question;
 use nearstate_placement::system::pages::Pages;
-use std::time::Duration;
-
-/// Timeout for an answer. A node waits for the system shard, and then for the other members.
-const TIMEOUT: Duration = Duration::from_secs(10);
-/// How a node begins the refusal of a question that its release lacks.
-const UNKNOWN_QUESTION: [&str; 2] = ["this release cannot answer", "the request cannot be read"];
-
-impl Message for TenantQuestion {
-    type Answer = TenantAnswer;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode()
-    }
-
-    fn read_answer(bytes: &[u8], node: &Peer) -> Result<TenantAnswer, RequestError> {
-        TenantAnswer::decode(bytes).ok_or_else(|| match Question::read_answer(bytes, node) {
-            Err(RequestError::Refused { reason, .. })
-                if UNKNOWN_QUESTION.iter().any(|words| reason.starts_with(words)) =>
-            {
-                RequestError::TooOld(node.clone())
-            }
-            Err(error) => error,
-            Ok(_) => RequestError::Unexpected(node.clone()),
-        })
-    }
-
-    fn timeout(&self) -> Duration {
-        if matches!(self, Self::Edge(_)) { ANSWER_TIMEOUT } else { TIMEOUT }
-    }
-
-    fn is_read_only(&self) -> bool {
-        matches!(self, Self::Pages(_) | Self::Edge(_) | Self::Tenants { .. })
-    }
-
-    /// A second copy makes no version. If it is refused, `change_tenants` looks for the first.
-    fn is_repeatable(&self) -> bool {
-        true
-    }
-}
 
 impl ClusterClient {
     /// Fills a copy of pages.

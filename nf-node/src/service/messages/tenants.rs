@@ -2,8 +2,10 @@
 
 use super::detours::encode;
 use super::edge_state::{EdgeAtNode, EdgeQuestion};
+use super::typed::{ANSWER_TIMEOUT, Declined, Terms, TypedQuestion};
 use crate::config::tenant::Tenant;
 use core::net::IpAddr;
+use core::time::Duration;
 use nearstate_placement::messages::pages::{PageAnswer, PageQuestion};
 use nearstate_placement::system::usage::Usage;
 use serde::{Deserialize, Serialize};
@@ -241,5 +243,30 @@ impl TenantAnswer {
     #[must_use]
     pub fn decode(text: &[u8]) -> Option<Self> {
         serde_json::from_slice(text).ok()
+    }
+}
+
+/// Timeout for an answer. A node waits for the system shard, and then for the other members.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+impl TypedQuestion for TenantQuestion {
+    type Answer = TenantAnswer;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<TenantAnswer, Declined> {
+        let unknown = ["this release cannot answer", "the request cannot be read"];
+        TenantAnswer::decode(bytes).ok_or_else(|| Declined::too_old_if_begins(bytes, &unknown))
+    }
+
+    fn terms(&self) -> Terms {
+        match self {
+            Self::Edge(_) => Terms::reads(ANSWER_TIMEOUT),
+            Self::Pages(_) | Self::Tenants { .. } => Terms::reads(TIMEOUT),
+            // A second copy makes no version. If it is refused, the client looks for the first.
+            _ => Terms::repeatable(TIMEOUT),
+        }
     }
 }
