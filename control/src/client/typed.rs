@@ -53,6 +53,7 @@ declared!(nearstate_nf_node::service::placement::PlacementQuestion);
 declared!(nearstate_placement::messages::records::RecordQuestion);
 declared!(nearstate_nf_node::service::FeedbackQuestion);
 declared!(nearstate_nf_node::service::TenantQuestion);
+declared!(nearstate_nf_node::service::routing_state::RoutingQuestion);
 declared!(About<Q>, <Q: TypedQuestion + Serialize>);
 
 impl ClusterClient {

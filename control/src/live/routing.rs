@@ -1,7 +1,6 @@
 //! The routes, neighbours and BGP sessions of all nodes.
 
-use super::refusal;
-use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, To};
+use crate::client::{ClusterClient, RequestError, To};
 use crate::schemas;
 use futures::future::join_all;
 use nearstate_nf_node::packet::prefix::Prefix;
@@ -11,28 +10,7 @@ use nearstate_nf_node::service::routing_state::{
 use serde::Serialize;
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::time::Duration;
 use utoipa::ToSchema;
-
-impl Message for RoutingQuestion {
-    type Answer = RoutingState;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode()
-    }
-
-    fn read_answer(bytes: &[u8], node: &Peer) -> Result<RoutingState, RequestError> {
-        RoutingState::decode(bytes).ok_or_else(|| refusal(bytes, node))
-    }
-
-    fn timeout(&self) -> Duration {
-        ANSWER_TIMEOUT
-    }
-
-    fn is_read_only(&self) -> bool {
-        true
-    }
-}
 
 /// The names of the members that were asked about their routing, by their answers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]

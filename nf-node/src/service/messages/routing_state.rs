@@ -2,6 +2,7 @@
 //! node of an earlier release refuses the questions.
 
 use super::detours::encode;
+use super::typed::{Declined, TypedQuestion};
 use crate::packet::prefix::Prefix;
 use crate::router::peers::BfdEnds;
 use core::net::{IpAddr, Ipv4Addr};
@@ -264,6 +265,18 @@ pub(crate) fn printable(text: &str) -> String {
     let mut letters = text.chars();
     let kept: String = letters.by_ref().take(TEXT_CHARS_MAX).map(visible).collect();
     if letters.next().is_some() { kept + "..." } else { kept }
+}
+
+impl TypedQuestion for RoutingQuestion {
+    type Answer = RoutingState;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<RoutingState, Declined> {
+        RoutingState::decode(bytes).ok_or_else(|| Declined::too_old_if_final(bytes))
+    }
 }
 
 #[cfg(test)]
