@@ -54,6 +54,7 @@ declared!(nearstate_placement::messages::records::RecordQuestion);
 declared!(nearstate_nf_node::service::FeedbackQuestion);
 declared!(nearstate_nf_node::service::TenantQuestion);
 declared!(nearstate_nf_node::service::routing_state::RoutingQuestion);
+declared!(nearstate_nf_node::service::SteeringQuestion);
 declared!(About<Q>, <Q: TypedQuestion + Serialize>);
 
 impl ClusterClient {

@@ -1,40 +1,10 @@
 //! The questions of a steerer to single members, besides those for the map.
 
-use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, To};
-use nearstate_nf_node::service::NodeSteering;
+use crate::client::{ClusterClient, RequestError, To};
+use nearstate_nf_node::service::{NodeSteering, SteeringQuestion};
 use nearstate_placement::Member;
 use nearstate_placement::messages::questions::{Answer, Question};
 use nearstate_placement::system::settings::Settings;
-use std::time::Duration;
-
-struct SteeringQuestion;
-
-impl Message for SteeringQuestion {
-    type Answer = Option<NodeSteering>;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        NodeSteering::question()
-    }
-
-    fn read_answer(bytes: &[u8], node: &Peer) -> Result<Self::Answer, RequestError> {
-        if let Some(steering) = NodeSteering::decode(bytes) {
-            return Ok(Some(steering));
-        }
-        match Question::read_answer(bytes, node) {
-            Err(RequestError::TooOld(_) | RequestError::Refused { retry: false, .. }) => Ok(None),
-            Err(error) => Err(error),
-            Ok(_) => Err(RequestError::Unexpected(node.clone())),
-        }
-    }
-
-    fn timeout(&self) -> Duration {
-        ANSWER_TIMEOUT
-    }
-
-    fn is_read_only(&self) -> bool {
-        true
-    }
-}
 
 impl ClusterClient {
     /// Asks a member for the part of its configuration that steerers need. Returns `None` if its
@@ -46,7 +16,10 @@ impl ClusterClient {
         &self,
         member: &Member,
     ) -> Result<Option<NodeSteering>, RequestError> {
-        Ok(self.send(To::member(member), &SteeringQuestion).await?.answer)
+        match self.send(To::member(member), &SteeringQuestion::Steering {}).await {
+            Err(RequestError::TooOld(_)) => Ok(None),
+            reply => Ok(Some(reply?.answer)),
+        }
     }
 
     /// Waits up to `wait_ms` until a member has newer settings than `known`. Returns `None` if it

@@ -1,6 +1,7 @@
 //! Asks a node for what a steerer needs besides the map and the cluster's settings. Both messages
 //! are JSON text. Releases up to 0.2.0 refuse the question.
 
+use super::typed::{Declined, TypedQuestion};
 use crate::config::node::NodeConfig;
 use crate::packet::headers::ethernet::MacAddress;
 use nearstate_placement::Side;
@@ -66,6 +67,18 @@ impl NodeSteering {
     #[must_use]
     pub fn decode(text: &[u8]) -> Option<Self> {
         (text.len() <= MESSAGE_BYTES_MAX).then(|| serde_json::from_slice(text).ok())?
+    }
+}
+
+impl TypedQuestion for SteeringQuestion {
+    type Answer = NodeSteering;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        NodeSteering::question()
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<NodeSteering, Declined> {
+        NodeSteering::decode(bytes).ok_or_else(|| Declined::too_old_if_final(bytes))
     }
 }
 
