@@ -1,24 +1,18 @@
 //! Asks all nodes which subscriber had an external port at a time.
 
-use crate::client::{ClusterClient, Message, Peer, RequestError, To};
+use crate::client::{ClusterClient, RequestError, To};
 use core::net::{Ipv4Addr, SocketAddrV4};
 use core::time::Duration;
 use futures::future::join_all;
 use nearstate_nf_node::nat_records::{
-    CLOCK_ERROR_MS, Judgement, NatQuestion, PERIOD_MS_MAX, PortQuery, Tenure, Testimony, Verdict,
+    CLOCK_ERROR_MS, Judgement, PERIOD_MS_MAX, PortQuery, Tenure, Verdict,
 };
-use nearstate_placement::messages::questions::Question;
 use nearstate_placement::steering::ip_protocol::{self, Named, has_ports};
 use nearstate_store::host::clock::wall_ms;
 use nearstate_text::moment::{self, MomentError};
 use serde::Serialize;
 use thiserror::Error;
 use utoipa::ToSchema;
-
-/// Timeout for a node that reads the files of up to three days.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a node may wait for its records to reach the present.
-const PRESENT_WAIT: Duration = Duration::from_secs(3);
 
 /// Why a request for a holder is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -181,33 +175,6 @@ impl NatHolder {
     }
 }
 
-impl Message for HolderQuery {
-    type Answer = Testimony;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        NatQuestion::PortHolders(self.0.clone()).encode()
-    }
-
-    fn read_answer(bytes: &[u8], node: &Peer) -> Result<Testimony, RequestError> {
-        Testimony::decode(bytes).ok_or_else(|| {
-            let refusal = Question::read_answer(bytes, node).err();
-            refusal.unwrap_or_else(|| RequestError::Unexpected(node.clone()))
-        })
-    }
-
-    fn timeout(&self) -> Duration {
-        SEARCH_TIMEOUT
-    }
-
-    fn duration(&self) -> Duration {
-        PRESENT_WAIT
-    }
-
-    fn is_read_only(&self) -> bool {
-        true
-    }
-}
-
 impl ClusterClient {
     /// Returns which subscriber had an external port, by the records of all nodes that answer.
     /// With a tenant, the report tells nothing about the subscribers of others.
@@ -221,7 +188,7 @@ impl ClusterClient {
     ) -> Result<HolderReport, RequestError> {
         let map = self.map().await?;
         let members = map.members.iter().filter(|member| member.state.is_live());
-        let asked = members.map(async |it| (&it.name, self.send(To::member(it), query).await));
+        let asked = members.map(async |it| (&it.name, self.send(To::member(it), &query.0).await));
         let (mut testimonies, mut notes) = (Vec::new(), Vec::new());
         for (name, reply) in join_all(asked).await {
             match reply {

@@ -5,6 +5,7 @@
 #![doc(hidden)]
 
 use super::detours::encode;
+use crate::nat_records::{NatQuestion, PortQuery, Testimony};
 use core::net::Ipv4Addr;
 use core::time::Duration;
 use nearstate_placement::messages::api::Response;
@@ -175,5 +176,26 @@ impl TypedQuestion for RecordQuestion {
             Self::ChangeRecords(_) => Terms::once(QUESTION_TIMEOUT),
             _ => Terms::reads(QUESTION_TIMEOUT),
         }
+    }
+}
+
+/// Timeout for a node that reads the files of up to three days.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a node may wait for its records to reach the present.
+const PRESENT_WAIT: Duration = Duration::from_secs(3);
+
+impl TypedQuestion for PortQuery {
+    type Answer = Testimony;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        NatQuestion::PortHolders(self.clone()).encode()
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<Testimony, Declined> {
+        Testimony::decode(bytes).ok_or_else(|| Declined::of_text(bytes))
+    }
+
+    fn terms(&self) -> Terms {
+        Terms { duration: PRESENT_WAIT, ..Terms::reads(SEARCH_TIMEOUT) }
     }
 }
