@@ -1,7 +1,7 @@
 //! Fetches the state of one shard from its owner, part by part.
 
 use super::BackupError;
-use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, Wait};
+use crate::client::{ClusterClient, Peer, RequestError, Wait};
 use crate::store::requests::owner_address;
 use nearstate_placement::messages::backup::{BackupAnswer, BackupRequest, CopiedShard};
 use nearstate_store::ShardId;
@@ -15,37 +15,6 @@ use tokio::time::sleep;
 const OWNER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Timeout until a node has copied a shard.
-const COPY_TIMEOUT: Duration = Duration::from_secs(120);
-
-impl Message for BackupRequest {
-    type Answer = BackupAnswer;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode()
-    }
-
-    fn read_answer(bytes: &[u8], node: &Peer) -> Result<BackupAnswer, RequestError> {
-        match BackupAnswer::decode(bytes.to_vec()) {
-            Ok(BackupAnswer::Refused(reason)) => {
-                Err(RequestError::Refused { node: node.clone(), reason, retry: true })
-            }
-            Ok(answer) => Ok(answer),
-            Err(_) => Err(RequestError::TooOld(node.clone())),
-        }
-    }
-
-    fn timeout(&self) -> Duration {
-        match self {
-            Self::CopyShard { .. } => COPY_TIMEOUT,
-            Self::CopyPart { .. } => ANSWER_TIMEOUT,
-        }
-    }
-
-    fn is_read_only(&self) -> bool {
-        true
-    }
-}
 
 /// The state of a shard, as its owner has copied it.
 pub(super) struct ShardState {

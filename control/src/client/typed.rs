@@ -56,6 +56,7 @@ declared!(nearstate_nf_node::service::TenantQuestion);
 declared!(nearstate_nf_node::service::routing_state::RoutingQuestion);
 declared!(nearstate_nf_node::service::SteeringQuestion);
 declared!(nearstate_nf_node::nat_records::PortQuery);
+declared!(nearstate_placement::messages::backup::BackupRequest);
 declared!(About<Q>, <Q: TypedQuestion + Serialize>);
 
 impl ClusterClient {

@@ -9,6 +9,7 @@ use crate::nat_records::{NatQuestion, PortQuery, Testimony};
 use core::net::Ipv4Addr;
 use core::time::Duration;
 use nearstate_placement::messages::api::Response;
+use nearstate_placement::messages::backup::{BackupAnswer, BackupRequest};
 use nearstate_placement::messages::questions::Answer;
 use nearstate_placement::messages::records::{RecordAnswer, RecordQuestion};
 use nearstate_placement::messages::store_api::HeldPools;
@@ -197,5 +198,30 @@ impl TypedQuestion for PortQuery {
 
     fn terms(&self) -> Terms {
         Terms { duration: PRESENT_WAIT, ..Terms::reads(SEARCH_TIMEOUT) }
+    }
+}
+
+/// Timeout until a node has copied a shard.
+const COPY_TIMEOUT: Duration = Duration::from_secs(120);
+
+impl TypedQuestion for BackupRequest {
+    type Answer = BackupAnswer;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<BackupAnswer, Declined> {
+        match BackupAnswer::decode(bytes.to_vec()) {
+            Ok(BackupAnswer::Refused(reason)) => Err(Declined::Refused { reason, retry: true }),
+            answer => answer.map_err(|_| Declined::TooOld),
+        }
+    }
+
+    fn terms(&self) -> Terms {
+        match self {
+            Self::CopyShard { .. } => Terms::reads(COPY_TIMEOUT),
+            Self::CopyPart { .. } => Terms::reads(ANSWER_TIMEOUT),
+        }
     }
 }
