@@ -2,7 +2,7 @@
 
 use super::error::RequestError;
 use super::target::Peer;
-use nearstate_placement::messages::api::{Request, Response};
+use nearstate_placement::messages::api::Response;
 use nearstate_placement::messages::questions::{Answer, Question};
 use std::time::Duration;
 
@@ -47,41 +47,6 @@ pub(crate) trait Message: Sync {
 pub(crate) struct Reply<A> {
     pub(crate) node: Peer,
     pub(crate) answer: A,
-}
-
-impl Message for Request {
-    type Answer = Response;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode()
-    }
-
-    fn read_answer(bytes: &[u8], node: &Peer) -> Result<Response, RequestError> {
-        match Response::decode(bytes) {
-            Ok(Response::Refused { reason, retry }) => {
-                Err(RequestError::Refused { node: node.clone(), reason, retry })
-            }
-            Ok(response) => Ok(response),
-            Err(_) => Err(RequestError::Unexpected(node.clone())),
-        }
-    }
-
-    fn timeout(&self) -> Duration {
-        match self {
-            // The node may wait for a frozen owner before it refuses these.
-            Self::MoveSlots { .. } | Self::CancelMoves => QUESTION_TIMEOUT,
-            _ => ANSWER_TIMEOUT,
-        }
-    }
-
-    fn is_read_only(&self) -> bool {
-        matches!(self, Self::GetMap { .. } | Self::Status | Self::Shard(_) | Self::Trace { .. })
-    }
-
-    /// The system shard leaves out slots that are in their target, or on the way to it.
-    fn is_repeatable(&self) -> bool {
-        matches!(self, Self::MoveSlots { .. } | Self::CancelMoves) || self.is_read_only()
-    }
 }
 
 impl Message for Question {

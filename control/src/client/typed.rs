@@ -57,6 +57,9 @@ declared!(nearstate_nf_node::service::routing_state::RoutingQuestion);
 declared!(nearstate_nf_node::service::SteeringQuestion);
 declared!(nearstate_nf_node::nat_records::PortQuery);
 declared!(nearstate_placement::messages::backup::BackupRequest);
+declared!(nearstate_placement::messages::api::Request);
+declared!(nearstate_placement::messages::store_api::StoreRequest);
+declared!(nearstate_nf_node::service::FileMessage);
 declared!(About<Q>, <Q: TypedQuestion + Serialize>);
 
 impl ClusterClient {

@@ -2,40 +2,14 @@
 
 use super::document::DocumentError;
 use super::settings::SettingsError;
-use crate::client::{ClusterClient, Message, Peer, QUESTION_TIMEOUT, RequestError, To};
+use crate::client::{ClusterClient, RequestError, To};
 use nearstate_nf_node::config::chain::ChainConfig;
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::config::files::{Digest, FileContent, SettingsFile};
 use nearstate_nf_node::service::{FileMessage, FilePart, PartialFile};
-use nearstate_placement::messages::api::Request;
-use std::time::Duration;
 
 /// Times that an upload may go back, as it does when another node takes it over.
 const SETBACKS_MAX: usize = 8;
-
-impl Message for FileMessage {
-    type Answer = Self;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode()
-    }
-
-    fn read_answer(bytes: &[u8], node: &Peer) -> Result<Self, RequestError> {
-        Self::decode(bytes).ok_or_else(|| {
-            let refusal = Request::read_answer(bytes, node).err();
-            refusal.unwrap_or_else(|| RequestError::Unexpected(node.clone()))
-        })
-    }
-
-    fn timeout(&self) -> Duration {
-        QUESTION_TIMEOUT
-    }
-
-    /// A file changes nothing until a version names it.
-    fn is_read_only(&self) -> bool {
-        true
-    }
-}
 
 /// The chain of a tenant. Its files may lack their contents.
 pub(super) struct ChainInForce {

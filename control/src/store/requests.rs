@@ -1,38 +1,11 @@
 //! Sends store requests to one node, to the owners of shards, or to all members.
 
-use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, Reply, RequestError, To};
+use crate::client::{ClusterClient, Message, Reply, To};
 use futures::future::join_all;
-use nearstate_nf_node::service::placement::SCAN_TIMEOUT;
-use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::messages::store_api::{StoreRequest, StoreResponse};
 use nearstate_placement::{Map, Member};
 use nearstate_store::ShardId;
 use std::net::SocketAddr;
-use std::time::Duration;
-
-impl Message for StoreRequest {
-    type Answer = StoreResponse;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        Request::Store(self.clone()).encode()
-    }
-
-    fn read_answer(bytes: &[u8], node: &Peer) -> Result<StoreResponse, RequestError> {
-        match Request::read_answer(bytes, node)? {
-            Response::Store(response) => Ok(response),
-            _ => Err(RequestError::Unexpected(node.clone())),
-        }
-    }
-
-    fn timeout(&self) -> Duration {
-        // For these the node reads a whole table.
-        if matches!(self, Self::Stat(_) | Self::Hash(_)) { SCAN_TIMEOUT } else { ANSWER_TIMEOUT }
-    }
-
-    fn is_read_only(&self) -> bool {
-        !matches!(self, Self::End { .. })
-    }
-}
 
 /// A flow shard and its owner.
 #[derive(Clone, Copy, Debug)]

@@ -6,7 +6,9 @@
 //!
 //! Numbers are little-endian. A refusal has the form of release 0.1.0.
 
+use super::typed::{Declined, QUESTION_TIMEOUT, Terms, TypedQuestion};
 use crate::config::files::{Digest, FILE_BYTES_MAX, FileContent};
+use nearstate_placement::messages::api::Request;
 use nearstate_store::net::messages::APP_BYTES_MAX;
 
 const FIRST_BYTE: u8 = 0xac;
@@ -121,6 +123,24 @@ impl PartialFile {
     #[must_use]
     pub fn finish(self) -> Option<FileContent> {
         FileContent::verified(self.digest, &self.bytes)
+    }
+}
+
+impl TypedQuestion for FileMessage {
+    type Answer = Self;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<Self, Declined> {
+        Self::decode(bytes)
+            .ok_or_else(|| Request::read_answer(bytes).err().unwrap_or(Declined::Unexpected))
+    }
+
+    /// A file changes nothing until a version names it.
+    fn terms(&self) -> Terms {
+        Terms::reads(QUESTION_TIMEOUT)
     }
 }
 

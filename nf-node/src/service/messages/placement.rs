@@ -1,7 +1,9 @@
 //! Questions about the placement and the load of slots, and their answers. All are JSON text.
 //! Releases up to 0.2.0 refuse the questions.
 
-use super::typed::{ANSWER_TIMEOUT, Declined, QUESTION_TIMEOUT, Terms, TypedQuestion};
+use super::typed::{
+    ANSWER_TIMEOUT, Declined, QUESTION_TIMEOUT, TABLE_TIMEOUT, Terms, TypedQuestion,
+};
 use core::time::Duration;
 use nearstate_placement::limits::SLOTS_MAX;
 use nearstate_placement::planning::preferences::Preferences;
@@ -12,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// The longest measurement.
 pub const WINDOW_MS_MAX: u32 = 30_000;
 /// Time that an owner may need for a measurement beyond its window: it reads its tables twice.
-pub const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
+pub const SCAN_TIMEOUT: Duration = TABLE_TIMEOUT;
 /// Time that a rebalance waits for the replicas of new shards.
 pub const GROWTH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Most bytes of a question. The largest is a plan.

@@ -8,11 +8,11 @@ use super::detours::encode;
 use crate::nat_records::{NatQuestion, PortQuery, Testimony};
 use core::net::Ipv4Addr;
 use core::time::Duration;
-use nearstate_placement::messages::api::Response;
+use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::messages::backup::{BackupAnswer, BackupRequest};
 use nearstate_placement::messages::questions::Answer;
 use nearstate_placement::messages::records::{RecordAnswer, RecordQuestion};
-use nearstate_placement::messages::store_api::HeldPools;
+use nearstate_placement::messages::store_api::{HeldPools, StoreRequest, StoreResponse};
 use nearstate_store::TenantId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -21,6 +21,8 @@ use std::collections::BTreeMap;
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for the answer to a question, which may include a change that all replicas store.
 pub const QUESTION_TIMEOUT: Duration = Duration::from_secs(8);
+/// Timeout for a node that reads a whole table.
+pub(super) const TABLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A control message that a node answers. Most are enums with one variant for each question.
 pub trait TypedQuestion: Sync {
@@ -222,6 +224,56 @@ impl TypedQuestion for BackupRequest {
         match self {
             Self::CopyShard { .. } => Terms::reads(COPY_TIMEOUT),
             Self::CopyPart { .. } => Terms::reads(ANSWER_TIMEOUT),
+        }
+    }
+}
+
+impl TypedQuestion for Request {
+    type Answer = Response;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<Response, Declined> {
+        match Response::decode(bytes) {
+            Ok(Response::Refused { reason, retry }) => Err(Declined::Refused { reason, retry }),
+            response => response.map_err(|_| Declined::Unexpected),
+        }
+    }
+
+    fn terms(&self) -> Terms {
+        match self {
+            Self::GetMap { .. } | Self::Status | Self::Shard(_) | Self::Trace { .. } => {
+                Terms::reads(ANSWER_TIMEOUT)
+            }
+            // The node may wait for a frozen owner. The system shard leaves out slots that are in
+            // their target, or on the way to it.
+            Self::MoveSlots { .. } | Self::CancelMoves => Terms::repeatable(QUESTION_TIMEOUT),
+            _ => Terms::once(ANSWER_TIMEOUT),
+        }
+    }
+}
+
+impl TypedQuestion for StoreRequest {
+    type Answer = StoreResponse;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        Request::Store(self.clone()).encode()
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<StoreResponse, Declined> {
+        match Request::read_answer(bytes)? {
+            Response::Store(response) => Ok(response),
+            _ => Err(Declined::Unexpected),
+        }
+    }
+
+    fn terms(&self) -> Terms {
+        match self {
+            Self::Stat(_) | Self::Hash(_) => Terms::reads(TABLE_TIMEOUT),
+            Self::End { .. } => Terms::once(ANSWER_TIMEOUT),
+            _ => Terms::reads(ANSWER_TIMEOUT),
         }
     }
 }
