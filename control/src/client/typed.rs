@@ -60,6 +60,8 @@ declared!(nearstate_placement::messages::backup::BackupRequest);
 declared!(nearstate_placement::messages::api::Request);
 declared!(nearstate_placement::messages::store_api::StoreRequest);
 declared!(nearstate_nf_node::service::FileMessage);
+declared!(nearstate_nf_node::service::live::LiveQuestion);
+declared!(nearstate_nf_node::service::live::PacedScan);
 declared!(About<Q>, <Q: TypedQuestion + Serialize>);
 
 impl ClusterClient {

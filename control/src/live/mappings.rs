@@ -1,16 +1,15 @@
 //! Lists the mappings of a NAT from a cursor on, for callers that keep no state between pages.
 
+use super::SCAN_TIME;
 use super::cursor::FlowCursor;
-use super::{SCAN_TIME, refusal};
-use crate::client::{ClusterClient, Message, Peer, RequestError, To};
+use crate::client::{ClusterClient, RequestError, To};
 use crate::nat::mappings::NatMapping;
 use crate::numbers;
-use nearstate_nf_node::service::live::{LIST_MAX, LiveQuestion, MappingFilter};
+use nearstate_nf_node::service::live::{LIST_MAX, LiveQuestion, MappingFilter, PacedScan};
 use nearstate_placement::Member;
 use nearstate_placement::messages::store_api::{ScanPiece, StoreRequest, StoreResponse};
 use nearstate_store::ShardId;
 use serde::Serialize;
-use std::time::Duration;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
@@ -27,29 +26,6 @@ pub struct MappingPage {
     #[serde(serialize_with = "numbers::shards")]
     #[schema(value_type = Vec<u16>)]
     pub no_answer: Vec<ShardId>,
-}
-
-/// A [`LiveQuestion`] that has the answer of a store.
-pub(super) struct PacedScan(pub(super) LiveQuestion);
-
-impl Message for PacedScan {
-    type Answer = StoreResponse;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.0.to_bytes()
-    }
-
-    fn read_answer(bytes: &[u8], node: &Peer) -> Result<StoreResponse, RequestError> {
-        StoreRequest::read_answer(bytes, node).map_err(|_| refusal(bytes, node))
-    }
-
-    fn timeout(&self) -> Duration {
-        self.0.timeout()
-    }
-
-    fn is_read_only(&self) -> bool {
-        true
-    }
 }
 
 impl ClusterClient {

@@ -1,12 +1,11 @@
 //! Reads and resets the counts of the meter. Both search all tables, at the pace of their owners.
 
-use super::mappings::PacedScan;
 use crate::client::{ClusterClient, Owners, RequestError, To};
 use crate::numbers;
 use crate::store::requests::{OwnedShard, flow_shards};
 use core::cmp::Reverse;
 use nearstate_nf_node::MeterReading;
-use nearstate_nf_node::service::live::LiveQuestion;
+use nearstate_nf_node::service::live::{LiveQuestion, PacedScan};
 use nearstate_placement::limits::END_KEYS_MAX;
 use nearstate_placement::messages::store_api::{StoreRequest, StoreResponse};
 use nearstate_placement::{Member, Side};

@@ -17,53 +17,16 @@ pub(crate) mod routing_tables;
 mod shortages;
 pub(crate) mod top;
 
-use crate::client::{ANSWER_TIMEOUT, ClusterClient, Message, Peer, RequestError, To, owner_of};
+use crate::client::{ClusterClient, RequestError, To, owner_of};
 use cursor::DropCursor;
 use futures::future::join_all;
 use nearstate_nf_node::service::live::{Filter, LiveAnswer, LiveQuestion};
-use nearstate_nf_node::service::placement::SCAN_TIMEOUT;
 use nearstate_placement::Member;
-use nearstate_placement::messages::questions::Question;
 use nearstate_store::host::clock::wall_ms;
 use std::time::Duration;
 
 /// Time after which a call asks for no further part of a table.
 const SCAN_TIME: Duration = Duration::from_millis(50);
-/// Timeout for a node that fetches large files and compiles their rules.
-const PREPARE_TIMEOUT: Duration = Duration::from_secs(300);
-
-impl Message for LiveQuestion {
-    type Answer = LiveAnswer;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode()
-    }
-
-    fn read_answer(bytes: &[u8], node: &Peer) -> Result<LiveAnswer, RequestError> {
-        LiveAnswer::decode(bytes).ok_or_else(|| refusal(bytes, node))
-    }
-
-    fn timeout(&self) -> Duration {
-        match self {
-            Self::Prepare { .. } => PREPARE_TIMEOUT,
-            Self::BackendCensus {} => SCAN_TIMEOUT,
-            _ => ANSWER_TIMEOUT,
-        }
-    }
-
-    fn is_read_only(&self) -> bool {
-        true
-    }
-}
-
-/// Reads what a node has sent in place of the answer to a [`LiveQuestion`].
-fn refusal(bytes: &[u8], node: &Peer) -> RequestError {
-    match Question::read_answer(bytes, node) {
-        Err(RequestError::Refused { retry: false, .. }) => RequestError::TooOld(node.clone()),
-        Err(error) => error,
-        Ok(_) => RequestError::Unexpected(node.clone()),
-    }
-}
 
 /// Why a node's part of a report is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,23 +79,4 @@ impl ClusterClient {
 
 const fn side_name(is_inside: bool) -> &'static str {
     if is_inside { "inside" } else { "outside" }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use nearstate_placement::messages::api::Response;
-    use nearstate_placement::messages::questions::Answer;
-
-    #[test]
-    fn the_refusals_of_earlier_releases_differ_from_that_of_a_busy_node() {
-        let node = Peer { name: None, address: ([127, 0, 0, 1], 7001).into() };
-        let is_too_old = |bytes: Vec<u8>| {
-            matches!(LiveQuestion::read_answer(&bytes, &node), Err(RequestError::TooOld(_)))
-        };
-        let reason = String::new;
-        assert!(is_too_old(Response::Refused { reason: reason(), retry: false }.encode()));
-        assert!(is_too_old(Answer::Refused { reason: reason(), retry: false }.encode()));
-        assert!(!is_too_old(Answer::Refused { reason: reason(), retry: true }.encode()));
-    }
 }

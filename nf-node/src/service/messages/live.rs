@@ -8,9 +8,12 @@ pub use super::backends::{
 pub use super::filter::{Filter, FilterError};
 pub use super::functions::{CounterFilter, CounterKey, CounterValue, FlowEnds, NodeFunctions};
 pub use super::mapping_filter::{MappingEnds, MappingFilter};
+use super::typed::{ANSWER_TIMEOUT, Declined, TABLE_TIMEOUT, Terms, TypedQuestion};
 pub use super::ways::{PacketWay, ReplicaObstacle, ServedBy, WayCounts};
 use crate::router::refusals::ended::EndedConnection;
 use core::cmp::Reverse;
+use core::time::Duration;
+use nearstate_placement::messages::store_api::{StoreRequest, StoreResponse};
 use nearstate_store::net::answer_parts::ANSWER_BYTES_MAX;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -378,6 +381,50 @@ impl LiveAnswer {
             }
             Self::Signatures(signatures) => signatures.iter().all(Signatures::is_plain),
         })
+    }
+}
+
+/// Timeout for a node that fetches large files and compiles their rules.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(300);
+
+impl TypedQuestion for LiveQuestion {
+    type Answer = LiveAnswer;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<LiveAnswer, Declined> {
+        LiveAnswer::decode(bytes).ok_or_else(|| Declined::too_old_if_final(bytes))
+    }
+
+    fn terms(&self) -> Terms {
+        Terms::reads(match self {
+            Self::Prepare { .. } => PREPARE_TIMEOUT,
+            Self::BackendCensus {} => TABLE_TIMEOUT,
+            _ => ANSWER_TIMEOUT,
+        })
+    }
+}
+
+/// A [`LiveQuestion`] that has the answer of a store.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct PacedScan(pub LiveQuestion);
+
+impl TypedQuestion for PacedScan {
+    type Answer = StoreResponse;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.0.encode()
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<StoreResponse, Declined> {
+        StoreRequest::read_answer(bytes).map_err(|_| Declined::too_old_if_final(bytes))
+    }
+
+    fn terms(&self) -> Terms {
+        self.0.terms()
     }
 }
 

@@ -277,3 +277,17 @@ impl TypedQuestion for StoreRequest {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_refusals_of_earlier_releases_differ_from_that_of_a_busy_node() {
+        let is_too_old = |bytes: Vec<u8>| Declined::too_old_if_final(&bytes) == Declined::TooOld;
+        let reason = String::new;
+        assert!(is_too_old(Response::Refused { reason: reason(), retry: false }.encode()));
+        assert!(is_too_old(Answer::Refused { reason: reason(), retry: false }.encode()));
+        assert!(!is_too_old(Answer::Refused { reason: reason(), retry: true }.encode()));
+    }
+}
