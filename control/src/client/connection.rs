@@ -2,12 +2,13 @@
 
 use super::ClusterClient;
 use super::error::RequestError;
-use super::message::{ANSWER_TIMEOUT, Message, Reply};
+use super::reply::Reply;
 use super::target::{NodeAddress, Peer};
 use super::wait::{Wait, WaitHook};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use nearstate_nf_node::config::node::cluster_id;
+use nearstate_nf_node::service::typed::{ANSWER_TIMEOUT, Terms, TypedQuestion};
 use nearstate_placement::messages::questions::{Answer, Question};
 use nearstate_store::consensus::CallError;
 use nearstate_store::server::client::{Client, Wanted};
@@ -50,21 +51,22 @@ impl Connection {
     }
 
     /// Sends a message and waits for the answer. A refusal is an error.
-    pub(crate) async fn send<M: Message>(
+    pub(crate) async fn send<M: TypedQuestion>(
         &self,
         message: &M,
     ) -> Result<Reply<M::Answer>, RequestError> {
         let bytes = self.call(message).await?;
-        Ok(Reply { answer: M::read_answer(&bytes, &self.node)?, node: self.node.clone() })
+        let declined = |it| RequestError::of_declined(self.node.clone(), it);
+        Ok(Reply { answer: M::read_answer(&bytes).map_err(declined)?, node: self.node.clone() })
     }
 
     /// Sends a message. It asks for the node's name before an order, which may have to wait, and
     /// after a refusal.
-    pub(super) async fn send_and_name<M: Message>(
+    pub(super) async fn send_and_name<M: TypedQuestion>(
         &mut self,
         message: &M,
     ) -> Result<Reply<M::Answer>, RequestError> {
-        if !message.is_read_only() {
+        if !message.terms().is_read_only {
             self.learn_name().await;
         }
         let mut result = self.send(message).await;
@@ -85,10 +87,11 @@ impl Connection {
         }
     }
 
-    async fn call(&self, message: &impl Message) -> Result<Vec<u8>, RequestError> {
-        let call = self.client.call(message.to_bytes(), message.timeout());
+    async fn call(&self, message: &impl TypedQuestion) -> Result<Vec<u8>, RequestError> {
+        let Terms { timeout, duration, .. } = message.terms();
+        let call = self.client.call(message.to_bytes(), timeout);
         let wait = Wait::Answer(self.node.clone());
-        let answer = self.on_wait.watch_after(message.duration(), wait, call).await;
+        let answer = self.on_wait.watch_after(duration, wait, call).await;
         answer.map_err(|error| match error {
             CallError::TooLarge(bytes) => RequestError::TooLarge(bytes),
             _ => RequestError::NoAnswer { node: self.node.clone(), why: error.to_string() },

@@ -5,6 +5,7 @@
 
 use super::majority::LostMajority;
 use super::target::{NodeAddress, Peer};
+use nearstate_nf_node::service::typed::Declined;
 use nearstate_store::ClusterKeyError;
 use nearstate_store::net::messages::APP_BYTES_MAX;
 use nearstate_store::server::client::ConnectError;
@@ -133,6 +134,14 @@ impl RequestError {
             node.name = None;
         }
         self
+    }
+
+    pub(super) fn of_declined(node: Peer, declined: Declined) -> Self {
+        match declined {
+            Declined::Refused { reason, retry } => Self::Refused { node, reason, retry },
+            Declined::TooOld => Self::TooOld(node),
+            Declined::Unexpected => Self::Unexpected(node),
+        }
     }
 
     pub(super) fn of_connection(node: Peer, cluster: &str, error: ConnectError) -> Self {

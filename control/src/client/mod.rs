@@ -9,21 +9,20 @@ mod connection;
 mod error;
 mod majority;
 mod map_watch;
-mod message;
 mod owners;
 mod placement;
 mod records;
+mod reply;
 mod settings_cache;
 mod target;
-mod typed;
 mod wait;
 
 pub use error::RequestError;
 pub use majority::LostMajority;
 pub use map_watch::{MapEvent, MapWatch};
-pub(crate) use message::{ANSWER_TIMEOUT, Message, QUESTION_TIMEOUT, Reply};
 pub(crate) use owners::{Owners, owner_of};
 pub use records::RecordsError;
+pub(crate) use reply::Reply;
 pub use target::{DEFAULT_CLUSTER, NodeAddress, NodeAddressError, Peer, Target};
 pub use wait::Wait;
 pub(crate) use wait::Waiting;
@@ -31,6 +30,7 @@ pub(crate) use wait::Waiting;
 use connection::Failover;
 use futures::future::BoxFuture;
 use nearstate_nf_node::config::tenant::Tenant;
+use nearstate_nf_node::service::typed::{About, TypedQuestion};
 use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::{Map, Member};
 use nearstate_store::{Epoch, NodeId, ShardId};
@@ -202,10 +202,15 @@ impl ClusterClient {
         }
     }
 
+    /// Makes a question one about this client's tenant.
+    pub(crate) fn about<Q>(&self, question: Q) -> About<Q> {
+        About { tenant: self.tenant.as_ref().map(|tenant| tenant.id()), question }
+    }
+
     /// Sends a message and waits for the answer. A refusal is an error.
     ///
     /// The future is boxed, so that the futures of operations stay small.
-    pub(crate) fn send<'a, M: Message>(
+    pub(crate) fn send<'a, M: TypedQuestion>(
         &'a self,
         to: To,
         message: &'a M,
@@ -214,7 +219,8 @@ impl ClusterClient {
             To::Any => Box::pin(self.repeat(
                 || self.send_to_any(message),
                 |result| {
-                    message.is_repeatable() && result.as_ref().is_err_and(RequestError::may_pass)
+                    message.terms().is_repeatable
+                        && result.as_ref().is_err_and(RequestError::may_pass)
                 },
             )),
             To::Node(address) => {
@@ -226,9 +232,13 @@ impl ClusterClient {
         }
     }
 
-    async fn send_to_any<M: Message>(&self, message: &M) -> Result<Reply<M::Answer>, RequestError> {
+    async fn send_to_any<M: TypedQuestion>(
+        &self,
+        message: &M,
+    ) -> Result<Reply<M::Answer>, RequestError> {
         let mut nodes = Failover::new(self, self.preferred.load(Ordering::Relaxed));
-        let may_repeat = self.is_patient && message.is_repeatable();
+        let terms = message.terms();
+        let may_repeat = self.is_patient && terms.is_repeatable;
         let mut unconfirmed = None;
         loop {
             let (position, mut connection) = match nodes.next().await {
@@ -239,18 +249,18 @@ impl ClusterClient {
             };
             let sent = Instant::now();
             match connection.send_and_name(message).await {
-                Err(error) if error.allows_next_node(message.is_read_only()) => nodes.failed(error),
+                Err(error) if error.allows_next_node(terms.is_read_only) => nodes.failed(error),
                 // The connection has broken. A node that is only frozen could carry the order out
                 // after later ones, so the operator must hear of a timeout.
                 Err(error @ RequestError::NoAnswer { .. })
-                    if may_repeat && sent.elapsed() < message.timeout() =>
+                    if may_repeat && sent.elapsed() < terms.timeout =>
                 {
                     unconfirmed = Some(error)
                 }
                 result => {
                     self.preferred.store(position, Ordering::Relaxed);
                     return match result {
-                        Err(mut error) if !message.is_read_only() => {
+                        Err(mut error) if !terms.is_read_only => {
                             if let RequestError::Refused { reason, .. } = &mut error
                                 && unconfirmed.is_some()
                             {

@@ -1,7 +1,8 @@
 //! Sends store requests to one node, to the owners of shards, or to all members.
 
-use crate::client::{ClusterClient, Message, Reply, To};
+use crate::client::{ClusterClient, Reply, To};
 use futures::future::join_all;
+use nearstate_nf_node::service::typed::TypedQuestion;
 use nearstate_placement::messages::store_api::{StoreRequest, StoreResponse};
 use nearstate_placement::{Map, Member};
 use nearstate_store::ShardId;
@@ -67,7 +68,10 @@ impl<'a> Survey<'a> {
     }
 
     /// Asks the remaining members a question that earlier releases refuse. Returns the answers.
-    pub(crate) async fn ask_newer<M: Message>(&self, question: &M) -> Vec<(&'a Member, M::Answer)> {
+    pub(crate) async fn ask_newer<M: TypedQuestion>(
+        &self,
+        question: &M,
+    ) -> Vec<(&'a Member, M::Answer)> {
         let replies =
             self.members.iter().map(|member| self.client.send(To::member(member), question));
         let replies = self.members.iter().zip(join_all(replies).await);

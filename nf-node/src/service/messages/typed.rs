@@ -10,7 +10,7 @@ use core::net::Ipv4Addr;
 use core::time::Duration;
 use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::messages::backup::{BackupAnswer, BackupRequest};
-use nearstate_placement::messages::questions::Answer;
+use nearstate_placement::messages::questions::{Answer, Question};
 use nearstate_placement::messages::records::{RecordAnswer, RecordQuestion};
 use nearstate_placement::messages::store_api::{HeldPools, StoreRequest, StoreResponse};
 use nearstate_store::TenantId;
@@ -274,6 +274,40 @@ impl TypedQuestion for StoreRequest {
             Self::Stat(_) | Self::Hash(_) => Terms::reads(TABLE_TIMEOUT),
             Self::End { .. } => Terms::once(ANSWER_TIMEOUT),
             _ => Terms::reads(ANSWER_TIMEOUT),
+        }
+    }
+}
+
+/// Timeout for a node that reads its files again. Checking a large load balancer takes a while.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl TypedQuestion for Question {
+    type Answer = Answer;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn read_answer(bytes: &[u8]) -> Result<Answer, Declined> {
+        let answer = Answer::decode(bytes).ok().filter(|it| !matches!(it, Answer::Refused { .. }));
+        answer.ok_or_else(|| Declined::of_text(bytes))
+    }
+
+    fn terms(&self) -> Terms {
+        match self {
+            Self::Presence { .. } => Terms::reads(ANSWER_TIMEOUT),
+            Self::Settings { .. } | Self::PortsLeft { .. } | Self::Levels {} => {
+                Terms::reads(QUESTION_TIMEOUT)
+            }
+            Self::ApplySettings(change) if change.is_trial => Terms::reads(QUESTION_TIMEOUT),
+            // A document that the cluster has makes no version.
+            Self::ApplySettings(_)
+            | Self::SetReplicas { .. }
+            | Self::SetTableCapacity { .. }
+            | Self::SetShards { .. }
+            | Self::RaiseLevel {} => Terms::repeatable(QUESTION_TIMEOUT),
+            Self::Reload {} => Terms::once(RELOAD_TIMEOUT),
+            _ => Terms::once(QUESTION_TIMEOUT),
         }
     }
 }
