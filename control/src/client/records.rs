@@ -44,12 +44,7 @@ impl ClusterClient {
     }
 
     async fn records_from(&self, from: u64, wait_ms: u32) -> Result<Option<Records>, RequestError> {
-        let reply = self.send(To::Any, &RecordQuestion::Records { from, wait_ms }).await?;
-        match reply.answer {
-            RecordAnswer::Records(records) => Ok(Some(records)),
-            RecordAnswer::NoNewerRecords {} => Ok(None),
-            _ => Err(RequestError::Unexpected(reply.node)),
-        }
+        self.send(To::Any, &RecordQuestion::Records { from, wait_ms }).await?.expected()
     }
 
     /// Changes records, and returns the new revision.

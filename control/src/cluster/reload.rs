@@ -1,7 +1,7 @@
 //! Lets running nodes read their configuration and key files again.
 
 use crate::client::{ClusterClient, NodeAddress, RequestError};
-use nearstate_placement::messages::questions::{Answer, Question};
+use nearstate_placement::messages::questions::Question;
 use nearstate_placement::messages::reload::ReloadReport;
 use nearstate_placement::{Map, Member};
 use serde::Serialize;
@@ -124,11 +124,7 @@ impl ClusterClient {
     }
 
     async fn reload_node(&self, node: &NodeAddress) -> Result<ReloadReport, RequestError> {
-        let reply = self.connect_named(node).await?.send(&Question::Reload {}).await?;
-        match reply.answer {
-            Answer::Reload(report) => Ok(report),
-            _ => Err(RequestError::Unexpected(reply.node)),
-        }
+        self.connect_named(node).await?.send(&Question::Reload {}).await?.expected()
     }
 }
 

@@ -6,7 +6,7 @@
 use super::status::ClusterStatus;
 use crate::client::{ClusterClient, RequestError, To, Wait};
 use nearstate_placement::Map;
-use nearstate_placement::messages::questions::{Answer, Question};
+use nearstate_placement::messages::questions::Question;
 use nearstate_store::{Epoch, ShardId};
 use serde::Serialize;
 use thiserror::Error;
@@ -71,11 +71,8 @@ impl ClusterClient {
     /// # Errors
     /// If the cluster refuses the number, or no node answers.
     pub async fn set_replicas(&self, wanted: u16) -> Result<ReplicasOrder, RequestError> {
-        let reply = self.send(To::Any, &Question::SetReplicas { wanted }).await?;
-        let Answer::Ordered { epoch } = reply.answer else {
-            return Err(RequestError::Unexpected(reply.node));
-        };
-        Ok(ReplicasOrder::in_map(wanted, &self.map_since(Epoch(epoch)).await?))
+        let epoch = self.send(To::Any, &Question::SetReplicas { wanted }).await?.expected()?;
+        Ok(ReplicasOrder::in_map(wanted, &self.map_since(epoch).await?))
     }
 
     /// Waits until each shard has the ordered replicas, or one on every node, and no others.

@@ -442,12 +442,7 @@ impl ClusterClient {
     /// Returns the settings if their [`Settings::mark`] is higher than this one.
     async fn settings_after(&self, mark: (u32, u64)) -> Result<Option<Settings>, RequestError> {
         let question = Question::Settings { newer_than: mark, wait_ms: 0 };
-        let reply = self.send(To::Any, &question).await?;
-        match reply.answer {
-            Answer::Settings(settings) => Ok(Some(settings)),
-            Answer::NoNewerSettings {} => Ok(None),
-            _ => Err(RequestError::Unexpected(reply.node)),
-        }
+        self.send(To::Any, &question).await?.expected()
     }
 
     /// Ends the open flows of a tenant that its present chain refuses.

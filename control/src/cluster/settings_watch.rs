@@ -2,7 +2,8 @@
 
 use super::history::{KeptVersions, SettingsReport};
 use crate::client::{ClusterClient, RequestError, To};
-use nearstate_placement::messages::questions::{Answer, Question};
+use nearstate_placement::messages::questions::Question;
+use nearstate_placement::system::settings::Settings;
 
 /// Time that a node waits for newer settings before it answers that there are none.
 const SETTINGS_WAIT_MS: u32 = 5_000;
@@ -31,11 +32,7 @@ impl SettingsWatch {
     pub async fn next_versions(&mut self) -> Result<Vec<SettingsReport>, RequestError> {
         let question = Question::Settings { newer_than: self.known, wait_ms: SETTINGS_WAIT_MS };
         let reply = self.client.send(To::Any, &question).await?;
-        let settings = match reply.answer {
-            Answer::Settings(settings) => settings,
-            Answer::NoNewerSettings {} => return Ok(Vec::new()),
-            _ => return Err(RequestError::Unexpected(reply.node)),
-        };
+        let Some(settings) = reply.expected::<Option<Settings>>()? else { return Ok(Vec::new()) };
         let (_, known) = core::mem::replace(&mut self.known, settings.mark());
         let new = (0..settings.versions.len()).filter(|at| settings.applied_as(*at) > known);
         let kept = KeptVersions::new(&settings);

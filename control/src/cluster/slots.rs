@@ -6,7 +6,7 @@
 use crate::client::{ClusterClient, RequestError, To, Wait};
 use crate::numbers;
 use core::fmt;
-use nearstate_placement::messages::api::{Request, Response};
+use nearstate_placement::messages::api::Request;
 use nearstate_placement::{Map, MovePhase, ShardPlacement, SlotMove};
 use nearstate_store::{Epoch, NodeId, ShardId, SlotId};
 use serde::{Serialize, Serializer};
@@ -309,11 +309,7 @@ impl ClusterClient {
 
     /// Sends an order. Returns the epoch of the first map that shows it.
     pub(super) async fn order(&self, to: To, request: &Request) -> Result<Epoch, RequestError> {
-        let reply = self.send(to, request).await?;
-        match reply.answer {
-            Response::Ordered(epoch) => Ok(epoch),
-            _ => Err(RequestError::Unexpected(reply.node)),
-        }
+        self.send(to, request).await?.expected()
     }
 }
 

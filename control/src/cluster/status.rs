@@ -8,7 +8,7 @@ use futures::future::{join_all, join3};
 use nearstate_placement::messages::api::{
     MemberAge, Request, Response, ShardRole, ShardStatus, StatusReport,
 };
-use nearstate_placement::messages::questions::{Answer, Neighbour, Presence, Question};
+use nearstate_placement::messages::questions::{Neighbour, Presence, Question};
 use nearstate_placement::planning::planner::PlanPolicy;
 use nearstate_placement::planning::preferences::Preferences;
 use nearstate_placement::{Map, Member, MemberState, ShardPlacement};
@@ -183,14 +183,10 @@ impl ClusterClient {
     }
 
     async fn other_cluster(&self) -> Result<Option<OtherCluster>, RequestError> {
-        let reply = match self.send(To::Any, &Question::Presence { from: None }).await {
+        match self.send(To::Any, &Question::Presence { from: None }).await {
             // A release that does not know the question does not look for other clusters either.
-            Err(RequestError::TooOld(_)) => return Ok(None),
-            reply => reply?,
-        };
-        match reply.answer {
-            Answer::Presence(presence) => Ok(OtherCluster::met_by(&presence)),
-            _ => Err(RequestError::Unexpected(reply.node)),
+            Err(RequestError::TooOld(_)) => Ok(None),
+            reply => Ok(OtherCluster::met_by(&reply?.expected()?)),
         }
     }
 }

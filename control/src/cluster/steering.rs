@@ -3,7 +3,7 @@
 use crate::client::{ClusterClient, RequestError, To};
 use nearstate_nf_node::service::{NodeSteering, SteeringQuestion};
 use nearstate_placement::Member;
-use nearstate_placement::messages::questions::{Answer, Question};
+use nearstate_placement::messages::questions::Question;
 use nearstate_placement::system::settings::Settings;
 
 impl ClusterClient {
@@ -34,14 +34,9 @@ impl ClusterClient {
         wait_ms: u32,
     ) -> Result<Option<Settings>, RequestError> {
         let question = Question::Settings { newer_than: known.mark(), wait_ms };
-        let reply = match self.send(To::member(member), &question).await {
-            Err(RequestError::TooOld(_)) => return Ok(None),
-            reply => reply?,
-        };
-        match reply.answer {
-            Answer::Settings(settings) => Ok(Some(settings)),
-            Answer::NoNewerSettings {} => Ok(None),
-            _ => Err(RequestError::Unexpected(reply.node)),
+        match self.send(To::member(member), &question).await {
+            Err(RequestError::TooOld(_)) => Ok(None),
+            reply => reply?.expected(),
         }
     }
 }

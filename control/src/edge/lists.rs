@@ -5,11 +5,11 @@ use crate::client::{ClusterClient, RequestError, To};
 use futures::future::join_all;
 use nearstate_nf_node::config::tenant::DEFAULT_TENANT;
 use nearstate_nf_node::packet::prefix::Prefix;
+use nearstate_nf_node::service::TenantQuestion;
 use nearstate_nf_node::service::edge_state::{
     EdgeAtNode, EdgeQuestion, PathReport, SessionReport, TableReport,
 };
 use nearstate_nf_node::service::routing_state::Destination;
-use nearstate_nf_node::service::{TenantAnswer, TenantQuestion};
 use nearstate_placement::Member;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -91,11 +91,7 @@ impl ClusterClient {
         to: To,
         question: EdgeQuestion,
     ) -> Result<EdgeAtNode, RequestError> {
-        let reply = self.send(to, &TenantQuestion::Edge(question)).await?;
-        match reply.answer {
-            TenantAnswer::Edge(answer) => Ok(answer),
-            _ => Err(RequestError::Unexpected(reply.node)),
-        }
+        self.send(to, &TenantQuestion::Edge(question)).await?.expected()
     }
 
     /// Fetches all pages of a list. `question` gets the table's name and the rows so far.

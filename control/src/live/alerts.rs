@@ -142,10 +142,7 @@ impl ClusterClient {
     /// If no node answers.
     pub async fn signatures(&self) -> Result<SignatureReport, RequestError> {
         let reply = self.send(To::Any, &self.about_tenant(LiveQuestion::Signatures {})).await?;
-        match reply.answer {
-            LiveAnswer::Signatures(signatures) => Ok(SignatureReport { signatures }),
-            _ => Err(RequestError::Unexpected(reply.node)),
-        }
+        Ok(SignatureReport { signatures: reply.expected()? })
     }
 }
 

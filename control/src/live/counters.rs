@@ -69,11 +69,7 @@ impl ClusterClient {
     /// # Errors
     /// If no node answers, or it is of an earlier release.
     pub async fn functions(&self) -> Result<NodeFunctions, RequestError> {
-        let reply = self.send(To::Any, &self.about_tenant(LiveQuestion::Functions {})).await?;
-        match reply.answer {
-            LiveAnswer::Functions(functions) => Ok(functions),
-            _ => Err(RequestError::Unexpected(reply.node)),
-        }
+        self.send(To::Any, &self.about_tenant(LiveQuestion::Functions {})).await?.expected()
     }
 
     /// Returns the counters after a cursor, at most `limit` and [`LIST_MAX`].

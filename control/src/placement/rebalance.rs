@@ -6,7 +6,7 @@
 use super::PlacementError;
 use crate::client::{ClusterClient, RequestError, To, Wait};
 use crate::schemas;
-use nearstate_nf_node::service::placement::{PlacementAnswer, PlacementQuestion, WINDOW_MS_MAX};
+use nearstate_nf_node::service::placement::{PlacementQuestion, WINDOW_MS_MAX};
 use nearstate_placement::Map;
 use nearstate_placement::planning::preferences::Preferences;
 use nearstate_placement::planning::rebalance::{RebalancePlan, SlotMoves};
@@ -121,12 +121,7 @@ impl ClusterClient {
         let waiting = self.begin_waiting();
         loop {
             match self.send(To::Any, &question).await {
-                Ok(reply) => {
-                    let PlacementAnswer::Plan(plan) = reply.answer else {
-                        return Err(RequestError::Unexpected(reply.node).into());
-                    };
-                    return Ok(plan);
-                }
+                Ok(reply) => return Ok(reply.expected()?),
                 Err(error) if may_pass(&error) && waiting.elapsed() < REST_TIMEOUT + window => {}
                 Err(error) => return Err(error.into()),
             }
@@ -141,10 +136,7 @@ impl ClusterClient {
     /// If the plan is outdated, other slots are moving, or no node answers.
     pub async fn rebalance(&self, plan: &RebalancePlan) -> Result<RebalanceOrder, PlacementError> {
         let reply = self.send(To::Any, &PlacementQuestion::Rebalance(plan.clone())).await?;
-        let PlacementAnswer::Rebalancing { epoch } = reply.answer else {
-            return Err(RequestError::Unexpected(reply.node).into());
-        };
-        Ok(RebalanceOrder { plan: plan.clone(), epoch: Epoch(epoch) })
+        Ok(RebalanceOrder { plan: plan.clone(), epoch: reply.expected()? })
     }
 
     /// Waits until a rebalance is done. Calls `on_progress` for each change until then.

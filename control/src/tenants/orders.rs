@@ -7,7 +7,7 @@ use crate::client::{ClusterClient, RequestError, To};
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::config::edge::EDGE;
 use nearstate_nf_node::config::tenant::{Roster, TenantFile, TenantVersion};
-use nearstate_nf_node::service::{TenantAnswer, TenantChange, TenantOutcome, TenantQuestion};
+use nearstate_nf_node::service::{TenantChange, TenantOutcome, TenantQuestion};
 
 const ANSWER_LOST: &str = "the cluster's answer was lost, so the effects are not listed; \
     `nearstate status` shows whether all nodes follow";
@@ -107,10 +107,6 @@ impl ClusterClient {
         &self,
         order: &TenantQuestion,
     ) -> Result<TenantOutcome, RequestError> {
-        let reply = self.send(To::Any, order).await?;
-        match reply.answer {
-            TenantAnswer::TenantChanged(outcome) => Ok(outcome),
-            _ => Err(RequestError::Unexpected(reply.node)),
-        }
+        self.send(To::Any, order).await?.expected()
     }
 }
