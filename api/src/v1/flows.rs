@@ -49,26 +49,36 @@ fn name_or_id() -> Schema {
     Schema::AnyOf(AnyOfBuilder::new().item(String::schema()).item(u16::schema()).build())
 }
 
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-struct ExplainQuery {
-    /// A name such as `tcp`, `udp` or `icmp`, or a protocol number.
-    #[param(example = "udp")]
-    protocol: String,
-    /// One endpoint as IP:PORT, inside or outside of a NAT. IP for protocols without ports.
-    #[param(example = "10.0.0.7:5000")]
-    source: String,
-    /// The other endpoint. Without it, the report has only the mappings of the first.
-    #[param(example = "192.0.2.1:443")]
-    destination: Option<String>,
-    /// Where the traced packet arrives. Default: the side that entries or routes show.
-    #[param(inline)]
-    side: Option<SideName>,
+/// Defines a query that names a flow. Serde cannot flatten a struct and refuse unknown keys.
+macro_rules! flow_query {
+    ($name:ident { $($further:tt)* }) => {
+        #[derive(Deserialize, IntoParams)]
+        #[serde(deny_unknown_fields)]
+        #[into_params(parameter_in = Query)]
+        struct $name {
+            /// A name such as `tcp`, `udp` or `icmp`, or a protocol number.
+            #[param(example = "udp")]
+            protocol: String,
+            /// One endpoint as IP:PORT, inside or outside of a NAT. IP for protocols without ports.
+            #[param(example = "10.0.0.7:5000")]
+            source: String,
+            /// The other endpoint. Without it, the report has only the mappings of the first.
+            #[param(example = "192.0.2.1:443")]
+            destination: Option<String>,
+            /// Where the traced packet arrives. Default: the side that entries or routes show.
+            #[param(inline)]
+            side: Option<SideName>,
+            $($further)*
+        }
+    };
+}
+
+flow_query!(TenantFlowQuery {});
+flow_query!(ExplainQuery {
     /// The name of the flow's tenant, or else its id. Default: the cluster's own chain.
     #[param(schema_with = name_or_id)]
     tenant: Option<String>,
-}
+});
 
 /// Shows the entries of a flow, its dropped packets, and traces of its next packet and the reply.
 #[utoipa::path(
@@ -82,24 +92,6 @@ async fn explain_flow(
     let flow = NamedFlow::parse(&query.protocol, &query.source, query.destination.as_deref())?;
     let (client, tenant) = api.client().within_name_or_id(query.tenant.as_deref()).await?;
     Ok(Json(client.explain_from(flow.with_tenant(tenant), query.side.map(Side::from)).await?))
-}
-
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-struct TenantFlowQuery {
-    /// A name such as `tcp`, `udp` or `icmp`, or a protocol number.
-    #[param(example = "udp")]
-    protocol: String,
-    /// One endpoint as IP:PORT, inside or outside of a NAT. IP for protocols without ports.
-    #[param(example = "10.0.0.7:5000")]
-    source: String,
-    /// The other endpoint. Without it, the report has only the mappings of the first.
-    #[param(example = "192.0.2.1:443")]
-    destination: Option<String>,
-    /// Where the traced packet arrives. Default: the side that entries or routes show.
-    #[param(inline)]
-    side: Option<SideName>,
 }
 
 /// Explains a flow of a tenant, as `GET /v1/explain` does. Its own tokens see only its own steps.
