@@ -1,8 +1,8 @@
 //! The provider edge: its file, its speaker, and its sessions, tables and routes.
 
 use super::input::{Object, Path, Query, page_size, parse_optional};
+use super::listing::Named;
 use super::settings::{ChangeHeader, Versioned};
-use super::tenants::Named;
 use crate::access::{Caller, Operator, OrTenant, Visit};
 use crate::problem::{Problem, ProblemKind};
 use crate::state::Api;

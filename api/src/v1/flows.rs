@@ -1,7 +1,7 @@
 //! Single flows and packets: explain, trace and end.
 
 use super::input::{Object, Path, Query, parse};
-use super::tenants::Named;
+use super::listing::Named;
 use crate::access::{Caller, Operator, OrTenant, Role, Visit};
 use crate::problem::{Problem, ProblemKind};
 use crate::state::Api;

@@ -1,13 +1,13 @@
 //! The network functions: what they declare, and their counters.
 
-use super::input::{Path, Query, page_size, parse_optional};
+use super::input::{Path, page_size, parse_optional};
+use super::listing::Listing;
 use crate::access::Caller;
 use crate::problem::Problem;
 use crate::state::Api;
 use axum::Json;
-use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use nearstate_control::{ClusterClient, CounterFilter, CounterPage, FunctionList, FunctionReport};
+use nearstate_control::{CounterFilter, CounterPage, FunctionList, FunctionReport};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -58,38 +58,25 @@ pub(super) struct CounterQuery {
     limit: Option<usize>,
 }
 
-impl CounterQuery {
-    pub(super) async fn page(
-        self,
-        api: &Api,
-        caller: &Caller,
-        client: &ClusterClient,
-    ) -> Result<Response, Problem> {
-        let limit = api.paced_size(caller, page_size(self.limit)?);
-        let after = parse_optional("cursor", self.cursor.as_deref().filter(|it| !it.is_empty()))?;
-        let mut filter = CounterFilter::default();
-        (filter.text, filter.zeros) = (self.text, self.zeros);
-        if let Some(name) = self.function {
-            filter.function = FunctionReport::named(&name)?.name.to_owned();
-        }
-        let page = async {
-            let page = client.function_counters(&filter, after, limit).await?;
-            Ok(Json(caller.shown(page)).into_response())
-        };
-        api.paced(caller, page).await?
-    }
-}
-
 /// Lists the counters of the chain's functions as sums over the nodes, one page at a time.
 ///
 /// Each node counts from its start. The list has ended when `next` is null.
 #[utoipa::path(
     get, path = "/v1/counters", params(CounterQuery), responses((status = OK, body = CounterPage))
 )]
-async fn list_counters(
-    State(api): State<Api>,
-    caller: Caller,
-    Query(query): Query<CounterQuery>,
-) -> Result<Response, Problem> {
-    query.page(&api, &caller, api.client()).await
+pub(super) async fn list_counters(listing: Listing<CounterQuery>) -> Result<Response, Problem> {
+    let Listing { api, caller, client, query } = listing;
+    let limit = api.paced_size(&caller, page_size(query.limit)?);
+    let after = parse_optional("cursor", query.cursor.as_deref().filter(|it| !it.is_empty()))?;
+    let mut filter = CounterFilter::default();
+    filter.text = query.text;
+    filter.zeros = query.zeros;
+    if let Some(name) = query.function {
+        filter.function = FunctionReport::named(&name)?.name.to_owned();
+    }
+    let page = async {
+        let page = client.function_counters(&filter, after, limit).await?;
+        Ok(Json(caller.shown(page)).into_response())
+    };
+    api.paced(&caller, page).await?
 }

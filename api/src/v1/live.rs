@@ -1,6 +1,7 @@
 //! What the cluster does right now: its load, its backends, its flows, drops and alerts.
 
 use super::input::{Query, page_size, parse, parse_optional};
+use super::listing::Listing;
 use crate::access::Caller;
 use crate::problem::Problem;
 use crate::state::Api;
@@ -9,7 +10,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use nearstate_control::{
-    AlertList, BackendsReport, ClusterClient, ClusterLoad, DropList, Filter, FlowList, MeterReport,
+    AlertList, BackendsReport, ClusterLoad, DropList, Filter, FlowList, MeterReport,
     SignatureReport,
 };
 use serde::Deserialize;
@@ -63,42 +64,6 @@ impl ListQuery {
         }
         parse("filter", &self.filter)
     }
-
-    pub(super) async fn flows(
-        &self,
-        api: &Api,
-        caller: &Caller,
-        client: &ClusterClient,
-    ) -> Result<Response, Problem> {
-        let limit = api.paced_size(caller, page_size(self.limit)?);
-        let (filter, cursor) = (self.filter(caller)?, parse("cursor", &self.cursor)?);
-        let page = async {
-            Ok(Json(caller.shown(client.flows(&filter, cursor, limit).await?)).into_response())
-        };
-        api.paced(caller, page).await?
-    }
-
-    pub(super) async fn drops(
-        &self,
-        api: &Api,
-        caller: &Caller,
-        client: &ClusterClient,
-    ) -> Result<DropList, Problem> {
-        let limit = page_size(self.limit)?;
-        let (filter, cursor) = (self.filter(caller)?, parse("cursor", &self.cursor)?);
-        Ok(caller.shown(api.paced(caller, client.recent_drops(&filter, &cursor, limit)).await??))
-    }
-
-    pub(super) async fn alerts(
-        &self,
-        api: &Api,
-        caller: &Caller,
-        client: &ClusterClient,
-    ) -> Result<AlertList, Problem> {
-        let limit = page_size(self.limit)?;
-        let (filter, cursor) = (self.filter(caller)?, parse("cursor", &self.cursor)?);
-        Ok(caller.shown(api.paced(caller, client.recent_alerts(&filter, &cursor, limit)).await??))
-    }
 }
 
 /// Lists the flows, one page at a time.
@@ -107,12 +72,15 @@ impl ListQuery {
 #[utoipa::path(
     get, path = "/v1/flows", params(ListQuery), responses((status = OK, body = FlowList))
 )]
-async fn list_flows(
-    State(api): State<Api>,
-    caller: Caller,
-    Query(query): Query<ListQuery>,
-) -> Result<Response, Problem> {
-    query.flows(&api, &caller, api.client()).await
+pub(super) async fn list_flows(listing: Listing<ListQuery>) -> Result<Response, Problem> {
+    let Listing { api, caller, client, query } = listing;
+    let limit = api.paced_size(&caller, page_size(query.limit)?);
+    let filter = query.filter(&caller)?;
+    let cursor = parse("cursor", &query.cursor)?;
+    let page = async {
+        Ok(Json(caller.shown(client.flows(&filter, cursor, limit).await?)).into_response())
+    };
+    api.paced(&caller, page).await?
 }
 
 /// Lists a sample of the packets that nodes have dropped last, the newest first.
@@ -121,12 +89,13 @@ async fn list_flows(
 #[utoipa::path(
     get, path = "/v1/drops", params(ListQuery), responses((status = OK, body = DropList))
 )]
-async fn list_drops(
-    State(api): State<Api>,
-    caller: Caller,
-    Query(query): Query<ListQuery>,
-) -> Result<Json<DropList>, Problem> {
-    query.drops(&api, &caller, api.client()).await.map(Json)
+pub(super) async fn list_drops(listing: Listing<ListQuery>) -> Result<Json<DropList>, Problem> {
+    let Listing { api, caller, client, query } = listing;
+    let limit = page_size(query.limit)?;
+    let filter = query.filter(&caller)?;
+    let cursor = parse("cursor", &query.cursor)?;
+    let drops = api.paced(&caller, client.recent_drops(&filter, &cursor, limit)).await??;
+    Ok(Json(caller.shown(drops)))
 }
 
 /// Lists the alerts that nodes have raised last, the newest first.
@@ -136,12 +105,13 @@ async fn list_drops(
 #[utoipa::path(
     get, path = "/v1/alerts", params(ListQuery), responses((status = OK, body = AlertList))
 )]
-async fn list_alerts(
-    State(api): State<Api>,
-    caller: Caller,
-    Query(query): Query<ListQuery>,
-) -> Result<Json<AlertList>, Problem> {
-    query.alerts(&api, &caller, api.client()).await.map(Json)
+pub(super) async fn list_alerts(listing: Listing<ListQuery>) -> Result<Json<AlertList>, Problem> {
+    let Listing { api, caller, client, query } = listing;
+    let limit = page_size(query.limit)?;
+    let filter = query.filter(&caller)?;
+    let cursor = parse("cursor", &query.cursor)?;
+    let alerts = api.paced(&caller, client.recent_alerts(&filter, &cursor, limit)).await??;
+    Ok(Json(caller.shown(alerts)))
 }
 
 /// Shows how many rules the intrusion prevention has loaded, and which ones it skips.

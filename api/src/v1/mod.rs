@@ -11,6 +11,7 @@ mod feedback;
 mod flows;
 mod functions;
 mod input;
+mod listing;
 mod live;
 mod nat;
 mod no_query;

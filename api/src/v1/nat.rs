@@ -1,7 +1,8 @@
 //! The mappings of a NAT, and the use of its ports.
 
 use super::input::{Query, page_size, parse_optional};
-use crate::access::{Administrator, Admitted, Caller, OrTenant};
+use super::listing::Listing;
+use crate::access::{Administrator, Admitted, OrTenant};
 use crate::audit::AuditEntry;
 use crate::clock::now_ms;
 use crate::problem::{Problem, ProblemKind};
@@ -10,8 +11,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use nearstate_control::{
-    ClusterClient, HolderQuery, HolderReport, MappingFilter, MappingPage, PoolsReport,
-    SubscriberList,
+    HolderQuery, HolderReport, MappingFilter, MappingPage, PoolsReport, SubscriberList,
 };
 use nearstate_text::moment;
 use serde::Deserialize;
@@ -46,44 +46,30 @@ pub(super) struct MappingQuery {
     limit: Option<usize>,
 }
 
-impl MappingQuery {
-    pub(super) async fn page(
-        self,
-        api: &Api,
-        caller: &Caller,
-        client: &ClusterClient,
-    ) -> Result<Response, Problem> {
-        let limit = api.paced_size(caller, page_size(self.limit)?);
-        let mut filter = MappingFilter::default();
-        filter.inside = parse_optional("inside", self.inside.as_deref())?;
-        filter.external = parse_optional("external", self.external.as_deref())?;
-        filter.external_port = self.external_port;
-        let cursor = parse_optional("cursor", self.cursor.as_deref())?.unwrap_or_default();
-        let page = async {
-            Ok(Json(client.nat_mapping_page(filter, cursor, limit).await?).into_response())
-        };
-        api.paced(caller, page).await?
-    }
-}
-
 /// Lists the mappings of the NAT, one page at a time.
 ///
 /// A page may be short or empty before the end. The list has ended when `next` is null.
 #[utoipa::path(
     get, path = "/v1/mappings", params(MappingQuery), responses((status = OK, body = MappingPage))
 )]
-async fn list_mappings(
-    State(api): State<Api>,
-    caller: Caller,
-    Query(query): Query<MappingQuery>,
-) -> Result<Response, Problem> {
-    query.page(&api, &caller, api.client()).await
+pub(super) async fn list_mappings(listing: Listing<MappingQuery>) -> Result<Response, Problem> {
+    let Listing { api, caller, client, query } = listing;
+    let limit = api.paced_size(&caller, page_size(query.limit)?);
+    let mut filter = MappingFilter::default();
+    filter.inside = parse_optional("inside", query.inside.as_deref())?;
+    filter.external = parse_optional("external", query.external.as_deref())?;
+    filter.external_port = query.external_port;
+    let cursor = parse_optional("cursor", query.cursor.as_deref())?.unwrap_or_default();
+    let page =
+        async { Ok(Json(client.nat_mapping_page(filter, cursor, limit).await?).into_response()) };
+    api.paced(&caller, page).await?
 }
 
 /// Shows the use of each pool of external ports.
 #[utoipa::path(get, path = "/v1/pools", responses((status = OK, body = PoolsReport)))]
-async fn get_pools(State(api): State<Api>, caller: Caller) -> Result<Json<PoolsReport>, Problem> {
-    Ok(Json(api.paced(&caller, api.client().nat_pools(Duration::ZERO)).await??))
+pub(super) async fn get_pools(listing: Listing) -> Result<Json<PoolsReport>, Problem> {
+    let Listing { api, caller, client, .. } = listing;
+    Ok(Json(api.paced(&caller, client.nat_pools(Duration::ZERO)).await??))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -100,23 +86,11 @@ pub(super) struct SubscriberQuery {
     get, path = "/v1/subscribers", params(SubscriberQuery),
     responses((status = OK, body = SubscriberList))
 )]
-async fn list_subscribers(
-    State(api): State<Api>,
-    caller: Caller,
-    Query(query): Query<SubscriberQuery>,
+pub(super) async fn list_subscribers(
+    listing: Listing<SubscriberQuery>,
 ) -> Result<Json<SubscriberList>, Problem> {
-    query.list(&api, &caller, api.client()).await.map(Json)
-}
-
-impl SubscriberQuery {
-    pub(super) async fn list(
-        &self,
-        api: &Api,
-        caller: &Caller,
-        client: &ClusterClient,
-    ) -> Result<SubscriberList, Problem> {
-        Ok(api.paced(caller, client.nat_subscribers(page_size(self.limit)?)).await??)
-    }
+    let Listing { api, caller, client, query } = listing;
+    Ok(Json(api.paced(&caller, client.nat_subscribers(page_size(query.limit)?)).await??))
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -1,6 +1,7 @@
 //! The named sets of addresses and ports. Each change is a new version of the settings.
 
 use super::input::{Object, Path, Query, page_size};
+use super::listing::Listing;
 use super::parts::change;
 use super::settings::{ChangeHeader, ChangeQuery, Changed, Versioned};
 use crate::access::{Caller, Operator};
@@ -27,8 +28,9 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
 #[utoipa::path(
     get, path = "/v1/sets", responses((status = OK, body = SetList, headers(("ETag" = String))))
 )]
-async fn list_sets(State(api): State<Api>, caller: Caller) -> Result<Versioned<SetList>, Problem> {
-    let list = api.paced(&caller, api.client().sets()).await??;
+pub(super) async fn list_sets(listing: Listing) -> Result<Versioned<SetList>, Problem> {
+    let Listing { api, caller, client, .. } = listing;
+    let list = api.paced(&caller, client.sets()).await??;
     Ok(Versioned(list.version, list))
 }
 

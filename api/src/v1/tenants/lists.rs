@@ -4,11 +4,12 @@ use super::Named;
 use crate::access::{Caller, OrTenant, Visit};
 use crate::problem::Problem;
 use crate::state::Api;
-use crate::v1::functions::CounterQuery;
+use crate::v1::functions::{CounterQuery, list_counters};
 use crate::v1::input::{Path, Query};
-use crate::v1::live::ListQuery;
-use crate::v1::nat::{MappingQuery, SubscriberQuery};
-use crate::v1::sets::ElementQuery;
+use crate::v1::listing::Listing;
+use crate::v1::live::{ListQuery, list_alerts, list_drops, list_flows};
+use crate::v1::nat::{MappingQuery, SubscriberQuery, get_pools, list_mappings, list_subscribers};
+use crate::v1::sets::{ElementQuery, list_sets};
 use crate::v1::settings::Versioned;
 use axum::Json;
 use axum::extract::State;
@@ -17,7 +18,6 @@ use nearstate_control::{
     AlertList, BackendsReport, CounterPage, DropList, FlowList, FunctionList, MappingPage,
     PoolsReport, RuleList, SetElements, SetList, SignatureReport, SubscriberList,
 };
-use std::time::Duration;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -43,14 +43,8 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
     get, path = "/v1/tenants/{tenant}/flows", params(Named, ListQuery),
     responses((status = OK, body = FlowList))
 )]
-async fn list_tenant_flows(
-    State(api): State<Api>,
-    caller: OrTenant<Caller>,
-    Path(named): Path<Named>,
-    Query(query): Query<ListQuery>,
-) -> Result<Response, Problem> {
-    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
-    query.flows(&api, &caller, &client).await
+async fn list_tenant_flows(listing: Listing<ListQuery>) -> Result<Response, Problem> {
+    list_flows(listing).await
 }
 
 /// Lists the mappings of a tenant's NAT, as `GET /v1/mappings` does.
@@ -58,14 +52,8 @@ async fn list_tenant_flows(
     get, path = "/v1/tenants/{tenant}/mappings", params(Named, MappingQuery),
     responses((status = OK, body = MappingPage))
 )]
-async fn list_tenant_mappings(
-    State(api): State<Api>,
-    caller: OrTenant<Caller>,
-    Path(named): Path<Named>,
-    Query(query): Query<MappingQuery>,
-) -> Result<Response, Problem> {
-    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
-    query.page(&api, &caller, &client).await
+async fn list_tenant_mappings(listing: Listing<MappingQuery>) -> Result<Response, Problem> {
+    list_mappings(listing).await
 }
 
 /// Shows the use of a tenant's external ports, as `GET /v1/pools` does.
@@ -73,13 +61,8 @@ async fn list_tenant_mappings(
     get, path = "/v1/tenants/{tenant}/pools", params(Named),
     responses((status = OK, body = PoolsReport))
 )]
-async fn get_tenant_pools(
-    State(api): State<Api>,
-    caller: OrTenant<Caller>,
-    Path(named): Path<Named>,
-) -> Result<Json<PoolsReport>, Problem> {
-    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
-    Ok(Json(api.paced(&caller, client.nat_pools(Duration::ZERO)).await??))
+async fn get_tenant_pools(listing: Listing) -> Result<Json<PoolsReport>, Problem> {
+    get_pools(listing).await
 }
 
 /// Lists the hosts of a tenant with the most external ports, as `GET /v1/subscribers` does.
@@ -88,13 +71,9 @@ async fn get_tenant_pools(
     responses((status = OK, body = SubscriberList))
 )]
 async fn list_tenant_subscribers(
-    State(api): State<Api>,
-    caller: OrTenant<Caller>,
-    Path(named): Path<Named>,
-    Query(query): Query<SubscriberQuery>,
+    listing: Listing<SubscriberQuery>,
 ) -> Result<Json<SubscriberList>, Problem> {
-    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
-    query.list(&api, &caller, &client).await.map(Json)
+    list_subscribers(listing).await
 }
 
 /// Lists a sample of a tenant's dropped packets, as `GET /v1/drops` does.
@@ -102,14 +81,8 @@ async fn list_tenant_subscribers(
     get, path = "/v1/tenants/{tenant}/drops", params(Named, ListQuery),
     responses((status = OK, body = DropList))
 )]
-async fn list_tenant_drops(
-    State(api): State<Api>,
-    caller: OrTenant<Caller>,
-    Path(named): Path<Named>,
-    Query(query): Query<ListQuery>,
-) -> Result<Json<DropList>, Problem> {
-    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
-    query.drops(&api, &caller, &client).await.map(Json)
+async fn list_tenant_drops(listing: Listing<ListQuery>) -> Result<Json<DropList>, Problem> {
+    list_drops(listing).await
 }
 
 /// Lists the last alerts of a tenant, as `GET /v1/alerts` does.
@@ -117,14 +90,8 @@ async fn list_tenant_drops(
     get, path = "/v1/tenants/{tenant}/alerts", params(Named, ListQuery),
     responses((status = OK, body = AlertList))
 )]
-async fn list_tenant_alerts(
-    State(api): State<Api>,
-    caller: OrTenant<Caller>,
-    Path(named): Path<Named>,
-    Query(query): Query<ListQuery>,
-) -> Result<Json<AlertList>, Problem> {
-    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
-    query.alerts(&api, &caller, &client).await.map(Json)
+async fn list_tenant_alerts(listing: Listing<ListQuery>) -> Result<Json<AlertList>, Problem> {
+    list_alerts(listing).await
 }
 
 /// Shows how many rules a tenant's intrusion prevention has loaded, and which ones it skips.
@@ -132,12 +99,8 @@ async fn list_tenant_alerts(
     get, path = "/v1/tenants/{tenant}/signatures", params(Named),
     responses((status = OK, body = SignatureReport))
 )]
-async fn get_tenant_signatures(
-    State(api): State<Api>,
-    caller: OrTenant<Caller>,
-    Path(named): Path<Named>,
-) -> Result<Json<SignatureReport>, Problem> {
-    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
+async fn get_tenant_signatures(listing: Listing) -> Result<Json<SignatureReport>, Problem> {
+    let Listing { api, caller, client, .. } = listing;
     Ok(Json(api.paced(&caller, client.signatures()).await??))
 }
 
@@ -162,14 +125,8 @@ async fn list_tenant_functions(
     get, path = "/v1/tenants/{tenant}/counters", params(Named, CounterQuery),
     responses((status = OK, body = CounterPage))
 )]
-async fn list_tenant_counters(
-    State(api): State<Api>,
-    caller: OrTenant<Caller>,
-    Path(named): Path<Named>,
-    Query(query): Query<CounterQuery>,
-) -> Result<Response, Problem> {
-    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
-    query.page(&api, &caller, &client).await
+async fn list_tenant_counters(listing: Listing<CounterQuery>) -> Result<Response, Problem> {
+    list_counters(listing).await
 }
 
 /// Lists the rules of a tenant's firewall, with their counts.
@@ -177,12 +134,8 @@ async fn list_tenant_counters(
     get, path = "/v1/tenants/{tenant}/rules", params(Named),
     responses((status = OK, body = RuleList))
 )]
-async fn list_tenant_rules(
-    State(api): State<Api>,
-    caller: OrTenant<Caller>,
-    Path(named): Path<Named>,
-) -> Result<Json<RuleList>, Problem> {
-    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
+async fn list_tenant_rules(listing: Listing) -> Result<Json<RuleList>, Problem> {
+    let Listing { api, caller, client, .. } = listing;
     Ok(Json(caller.shown(api.paced(&caller, client.rules()).await??)))
 }
 
@@ -191,14 +144,8 @@ async fn list_tenant_rules(
     get, path = "/v1/tenants/{tenant}/sets", params(Named),
     responses((status = OK, body = SetList, headers(("ETag" = String))))
 )]
-async fn list_tenant_sets(
-    State(api): State<Api>,
-    caller: OrTenant<Caller>,
-    Path(named): Path<Named>,
-) -> Result<Versioned<SetList>, Problem> {
-    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
-    let list = api.paced(&caller, client.sets()).await??;
-    Ok(Versioned(list.version, list))
+async fn list_tenant_sets(listing: Listing) -> Result<Versioned<SetList>, Problem> {
+    list_sets(listing).await
 }
 
 /// Lists the elements of a tenant's set, as `GET /v1/sets/{name}` does.
@@ -222,11 +169,7 @@ async fn list_tenant_elements(
     get, path = "/v1/tenants/{tenant}/backends", params(Named),
     responses((status = OK, body = BackendsReport))
 )]
-async fn list_tenant_backends(
-    State(api): State<Api>,
-    caller: OrTenant<Caller>,
-    Path(named): Path<Named>,
-) -> Result<Json<BackendsReport>, Problem> {
-    let Visit { caller, client, .. } = caller.visit(&api, &named.tenant).await?;
+async fn list_tenant_backends(listing: Listing) -> Result<Json<BackendsReport>, Problem> {
+    let Listing { api, caller, client, .. } = listing;
     Ok(Json(caller.shown(api.paced(&caller, client.backends()).await??)))
 }

@@ -5,6 +5,7 @@ mod tokens;
 mod usage;
 
 use super::input::{Object, Path, Query};
+use super::listing::Named;
 use super::settings::{ChangeHeader, Versioned};
 use crate::access::{Caller, Operator, OrTenant, Visit};
 use crate::problem::Problem;
@@ -31,14 +32,6 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
         .merge(lists::routes())
         .merge(tokens::routes())
         .merge(usage::routes())
-}
-
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Path)]
-pub(super) struct Named {
-    /// The name of the tenant.
-    #[param(example = "acme")]
-    pub(super) tenant: String,
 }
 
 /// Lists all tenants, with their quotas and what they use of them.
