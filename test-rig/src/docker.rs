@@ -2,7 +2,8 @@
 //!
 //! Several engines can run at once. The functions panic if a step fails.
 
-use crate::enclosure::{Enclosure, eventually};
+use crate::enclosure::Enclosure;
+use crate::wait::eventually;
 use std::path::{Path, PathBuf};
 
 /// The root of the project.

@@ -3,20 +3,15 @@
 //! The script `test-rig/enclosure` makes the namespaces and control groups. All processes in them
 //! end with the test, also if it is killed. The functions panic if a step fails.
 
-use crate::TIMEOUT;
 use std::ffi::OsStr;
-use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/enclosure");
-/// Pause between two looks at something that announces no changes.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
 /// How many lines of each server's log a failed test shows.
 const LOG_LINES: usize = 15;
 
@@ -112,17 +107,5 @@ impl Drop for Enclosure {
                 eprintln!("--- {}\n{}", log.display(), last.join("\n"));
             }
         }
-    }
-}
-
-/// Repeats an attempt until it succeeds. Panics with the last error after [`TIMEOUT`].
-pub fn eventually<T, E: Display>(mut attempt: impl FnMut() -> Result<T, E>) -> T {
-    let began = Instant::now();
-    loop {
-        match attempt() {
-            Ok(value) => return value,
-            Err(error) => assert!(began.elapsed() < TIMEOUT, "it never succeeded: {error}"),
-        }
-        std::thread::sleep(LOOK_AGAIN);
     }
 }

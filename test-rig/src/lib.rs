@@ -3,7 +3,7 @@
 //! [`stores`] run in the process of a test. A [`process::ReplicaProcess`] runs one in a process of
 //! its own, which answers with [`child`]. [`node_file`] configures the program `nearstate node`.
 //! An [`enclosure`] holds servers that change their host, such as [`docker`].
-//! [`stall`] stops the packet thread of a node.
+//! [`stall`] stops the packet thread of a node. [`wait`] repeats a look until it succeeds.
 
 pub mod child;
 pub mod docker;
@@ -12,6 +12,7 @@ pub mod node_file;
 pub mod process;
 pub mod stall;
 pub mod stores;
+pub mod wait;
 
 /// Any error that ends a test or a benchmark.
 pub type Failure = Box<dyn std::error::Error>;

@@ -1,7 +1,7 @@
 //! Stops one packet thread of a node, while its other threads run. Needs root and `python3`.
 
 use crate::Failure;
-use crate::enclosure::eventually;
+use crate::wait::eventually;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 

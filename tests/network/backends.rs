@@ -4,15 +4,14 @@
 
 use crate::cluster::until_whole;
 use crate::ports::{FORM, counters};
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
-use nearstate_test_rig::enclosure::eventually;
+use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, TIMEOUT, WAIT, can_use};
 use nearstate_test_rig::node_file;
+use nearstate_test_rig::wait::eventually;
 use serde_json::{Value, json};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 /// The checks have a port of their own, so a backend can fail them and still answer its clients.
 const CHAIN: &str = r#"[chain]
@@ -82,16 +81,16 @@ impl Site {
 
     /// Waits until the backends have these values under a key.
     fn until(&self, key: &str, expected: &Value) {
-        let began = Instant::now();
-        loop {
+        WAIT.every_ms(50).until_ok(|| {
             let (_, said) = self.backends("--json");
             let report: Value = serde_json::from_str(&said).unwrap_or_default();
-            if json!([0, 1].map(|at| &report["services"][0]["backends"][at][key])) == *expected {
-                return;
+            let found = json!([0, 1].map(|at| &report["services"][0]["backends"][at][key]));
+            if found == *expected {
+                Ok(())
+            } else {
+                Err(format!("{key} is not {expected}: {said}"))
             }
-            assert!(began.elapsed() < TIMEOUT, "{key} is not {expected}: {said}");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        });
     }
 
     fn until_backends_are_reset(&self) {

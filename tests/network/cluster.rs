@@ -1,9 +1,9 @@
 //! Three nodes are one gateway, and two of them after a failure.
 
 use crate::gateway;
-use crate::rig::{CLIENT, DEFAULT_TIMING, NODES, PROGRAM, Rig, Running, SERVER, can_use};
-use nearstate_test_rig::enclosure::eventually;
+use crate::rig::{CLIENT, DEFAULT_TIMING, NODES, PROGRAM, Rig, Running, SERVER, WAIT, can_use};
 use nearstate_test_rig::stall::StalledPipe;
+use nearstate_test_rig::wait::eventually;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::process::Stdio;
@@ -14,22 +14,19 @@ const FILE_BYTES: usize = 16_000_000;
 const FOLLOWED_BYTES: usize = 500_000;
 /// A slot follows after 5 s, and later on a busy host.
 const FOLLOW_MAX: Duration = Duration::from_secs(30);
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until the cluster's status meets a condition.
+#[track_caller]
 pub(crate) fn until(rig: &Rig, is_so: impl Fn(&serde_json::Value) -> bool) {
-    let began = Instant::now();
-    loop {
-        let (_, said) = rig.attempt(
-            NODES,
-            &format!("{PROGRAM} status --json --node 127.0.0.1:7001 --cluster network"),
-        );
+    let status = format!("{PROGRAM} status --json --node 127.0.0.1:7001 --cluster network");
+    WAIT.every_ms(50).until_ok(|| {
+        let (_, said) = rig.attempt(NODES, &status);
         if serde_json::from_str(&said).is_ok_and(|status| is_so(&status)) {
-            return;
+            Ok(())
+        } else {
+            Err(said)
         }
-        assert!(began.elapsed() < TIMEOUT, "{said}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    });
 }
 
 /// Waits until every shard has three voters.
@@ -83,11 +80,7 @@ fn outlives_a_node(remote: &'static str) {
         let file = rig.directory.path().join(format!("got{name}"));
         file.metadata().is_ok_and(|file| file.len() > FILE_BYTES as u64 / 10)
     };
-    let began = Instant::now();
-    while !(0..8).all(has_begun) {
-        assert!(began.elapsed() < TIMEOUT, "the downloads do not begin");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    WAIT.every_ms(10).until("the downloads do not begin", || (0..8).all(has_begun));
     if remote == "forward" {
         // One node may own all flows of the host. The other nodes forward packets to it then.
         until(&rig, |status| {

@@ -1,14 +1,13 @@
 //! Nodes on one segment send frames to the Ethernet address of their owner.
 
 use crate::cluster::{until, until_whole};
-use crate::rig::{CLIENT, DEFAULT_TIMING, NODES, PROGRAM, Rig, Running, SERVER, can_use};
+use crate::rig::{CLIENT, DEFAULT_TIMING, NODES, PROGRAM, Rig, Running, SERVER, TIMEOUT, can_use};
 use nearstate_test_rig::node_file;
 use serde_json::Value;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 const FILE_BYTES: usize = 8_000_000;
-const TIMEOUT: Duration = Duration::from_secs(60);
 const PINGS: u64 = 20;
 
 /// Three nodes between two switches. The hosts choose a node by its own Ethernet address.

@@ -2,14 +2,12 @@
 
 use crate::cluster::until_whole;
 use crate::ports::FORM;
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
-use nearstate_test_rig::enclosure::eventually;
+use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, TIMEOUT, can_use};
 use nearstate_test_rig::node_file;
+use nearstate_test_rig::wait::eventually;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::time::Duration;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 const NAT: &str = "[chain.nat]\naddresses = ['198.19.0.0/28']\n";
 const FORWARD: &str =

@@ -1,16 +1,14 @@
 //! Under plain ECMP and without shared memory, followers serve known flows from their replicas.
 
 use crate::cluster::{until, until_whole};
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
+use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, TIMEOUT, can_use};
 use nearstate_test_rig::node_file;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::time::Duration;
 
 const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// Flows to this port have the shortest lifetime.
 const DNS_SERVER: &str = "192.0.2.9:53";
 /// With so many flows, each of two followers almost certainly gets some.

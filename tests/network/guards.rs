@@ -1,11 +1,10 @@
 //! Linux's TCP passes three nodes with limits, a half-open budget and window checks.
 
 use crate::cluster::until_whole;
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
+use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, TIMEOUT, WAIT, can_use};
 use nearstate_test_rig::node_file;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::time::{Duration, Instant};
 
 const GUARDS: &str = r#"
 half_open = { budget = 20, timeout_s = 3 }
@@ -20,7 +19,6 @@ action = "reject"
 "#;
 const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 const SERVERS: [&str; 2] = ["192.0.2.9:8000", "[2001:db8:2::9]:8000"];
-const PATIENCE: Duration = Duration::from_secs(60);
 const BYTES: usize = 1_000_000;
 
 /// Sends a reset for an open connection, with a number half way round from the next one.
@@ -53,13 +51,13 @@ struct Connection {
 impl Connection {
     fn open(rig: &Rig, listener: &TcpListener, to: &str) -> io::Result<Self> {
         let to: SocketAddr = to.parse().unwrap();
-        let client = rig.inside(CLIENT, || TcpStream::connect_timeout(&to, PATIENCE))?;
+        let client = rig.inside(CLIENT, || TcpStream::connect_timeout(&to, TIMEOUT))?;
         // A lost last ACK would leave the server waiting, but the client repeats data.
         (&client).write_all(b"?")?;
         let (server, _) = listener.accept()?;
         for end in [&client, &server] {
-            end.set_read_timeout(Some(PATIENCE))?;
-            end.set_write_timeout(Some(PATIENCE))?;
+            end.set_read_timeout(Some(TIMEOUT))?;
+            end.set_write_timeout(Some(TIMEOUT))?;
         }
         (&server).read_exact(&mut [0])?;
         Ok(Self { client, server })
@@ -111,10 +109,7 @@ fn drops(rig: &Rig, class: &str) -> u64 {
 fn run_until_dropped(rig: &Rig, script: &str, class: &str, count: u64) {
     std::fs::write(rig.directory.path().join("script.py"), script).unwrap();
     rig.run(CLIENT, "python3 script.py");
-    let began = Instant::now();
-    while drops(rig, class) < count {
-        assert!(began.elapsed() < PATIENCE, "fewer than {count} drops as {class}");
-    }
+    WAIT.until(&format!("fewer than {count} drops as {class}"), || drops(rig, class) >= count);
 }
 
 #[test]
@@ -147,15 +142,12 @@ fn real_tcp_passes_all_guards_on_asymmetric_paths_and_after_a_kill() {
     let (_, said) = rig.attempt(NODES, &format!("{PROGRAM} explain {flow}"));
     assert!(said.contains("with window checks") && !said.contains("dropped"), "{said}");
     // A shard that no flow has used may still lack its new owner. Then `end` asks for a retry.
-    let (began, mut all) = (Instant::now(), String::new());
-    loop {
+    let mut all = String::new();
+    WAIT.until_ok(|| {
         let (_, said) = rig.attempt(NODES, &format!("{PROGRAM} end {flow}"));
         all += &said;
-        if !said.contains("no owner answers") {
-            break;
-        }
-        assert!(began.elapsed() < PATIENCE, "{said}");
-    }
+        if said.contains("no owner answers") { Err(said) } else { Ok(()) }
+    });
     assert!(all.contains("ended: the flow") && all.contains("ended: the unit of a limit"), "{all}");
 
     run_until_dropped(&rig, UNANSWERED, "rule-denied", 100);

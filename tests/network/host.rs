@@ -1,8 +1,8 @@
 //! A node that has the Ethernet address of its interface, on a host that forwards IP.
 
 use crate::rig::{CLIENT, NODES, Rig, Running, can_use};
-use nearstate_test_rig::enclosure::eventually;
 use nearstate_test_rig::node_file;
+use nearstate_test_rig::wait::eventually;
 
 const MAC: &str = "02:00:00:00:00:01";
 

@@ -3,13 +3,12 @@
 use crate::cluster::until;
 use crate::gateway::downloads_from;
 use crate::ports::{FORM, SERVERS, counters, line_with, with_log};
-use crate::rig::{CLIENT, DEFAULT_TIMING, NODES, PROGRAM, Rig, Running, SERVER, can_use};
+use crate::rig::{CLIENT, DEFAULT_TIMING, NODES, PROGRAM, Rig, Running, SERVER, TIMEOUT, can_use};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// The kernel forwards a packet within its sender's system call, so this is much.
 const SILENCE: Duration = Duration::from_millis(50);
 /// More than the default lease, and less than the deadline of a packet thread.

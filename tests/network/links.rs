@@ -4,29 +4,21 @@
 use crate::cluster::until;
 use crate::gateway::downloads_from;
 use crate::ports::{FORM, SERVERS, TAPS, behind_taps, counters, line_with, with_log};
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
+use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, WAIT, can_use};
 use nearstate_nf_node::frame::{Burst, FramePool};
 use nearstate_nf_node::port::Port;
 use nearstate_nf_node::port::link::{LinkKind, LinkPort};
 use rustix::process::{Pid, Signal, kill_process};
 use std::net::UdpSocket;
-use std::time::{Duration, Instant};
-
-/// Longest wait for a state.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a command on the client until its output has these words.
 fn until_client_sees(rig: &Rig, command: &str, words: &str) {
-    let began = Instant::now();
-    loop {
+    WAIT.until_ok(|| {
         // The client would remember the path's MTU.
         rig.run(CLIENT, "ip route flush cache");
         let (_, said) = rig.attempt(CLIENT, command);
-        if said.contains(words) {
-            return;
-        }
-        assert!(began.elapsed() < TIMEOUT, "{command}: {said}");
-    }
+        if said.contains(words) { Ok(()) } else { Err(format!("{command}: {said}")) }
+    });
 }
 
 /// Starts a node with this kind of port. Returns also the prefix of its interfaces' names.

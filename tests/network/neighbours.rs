@@ -1,9 +1,9 @@
 //! A node finds its next hops among Linux hosts: slow ones, many, proxies, and those that fail.
 
+use crate::cluster;
 use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
 use nearstate_test_rig::node_file;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
 
 /// Receives this number of datagrams. Those of a sender's socket must arrive in their order.
 const RECEIVE: &str = r"
@@ -70,15 +70,7 @@ fn form(rig: &Rig, changes: &[(&str, &str)]) -> Running {
 
 /// Waits until the status of the node fulfils a condition.
 fn until(rig: &Rig, holds: impl Fn(&Value) -> bool) {
-    let end = Instant::now() + Duration::from_secs(60);
-    loop {
-        let (_, said) = rig.attempt(NODES, &format!("{PROGRAM} {STATUS} --json"));
-        if serde_json::from_str(&said).is_ok_and(|status: Value| holds(&status["nodes"][0])) {
-            return;
-        }
-        assert!(Instant::now() < end, "{said}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    cluster::until(rig, |status| holds(&status["nodes"][0]));
 }
 
 fn pings(rig: &Rig, targets: &[&str]) {

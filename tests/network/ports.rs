@@ -1,11 +1,10 @@
 //! Long frames and several packet threads at each kind of port, and changes of their queues.
 
 use crate::gateway::downloads_from;
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
+use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, WAIT, can_use};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
-use std::time::{Duration, Instant};
 
 pub(crate) const FORM: &str = "{ form = { slots = 64, shards = 1 } }";
 pub(crate) const SERVERS: [&str; 2] = ["192.0.2.9", "[2001:db8:2::9]"];
@@ -187,10 +186,7 @@ fn a_new_queue_that_no_thread_drains_is_reported() {
     assert!(line.contains("in1"), "{line}");
     rig.run(NODES, &format!("prlimit --pid {process} --as=unlimited:"));
     // The packet thread counts it with its next check of the port.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while counters(&rig)["queues_undrained"] != 1 {
-        assert!(Instant::now() < deadline, "{:#}", counters(&rig));
-    }
+    WAIT.until_answer(|| counters(&rig), |counters| counters["queues_undrained"] == 1);
 }
 
 #[test]

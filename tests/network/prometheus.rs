@@ -1,10 +1,11 @@
 //! A real Prometheus that scrapes the nodes of a rig, with the shipped alert rules as they are.
 
 use crate::rig::{NODES, Rig, Running};
+use nearstate_test_rig::wait::Wait;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The shipped rules.
 pub(crate) const RULES: &str =
@@ -12,9 +13,7 @@ pub(crate) const RULES: &str =
 /// Where Prometheus listens, in the namespace of the nodes.
 const ADDRESS: &str = "127.0.0.1:9090";
 /// Limit of every wait. It is far longer than any `for` that a test sits out.
-const TIMEOUT: Duration = Duration::from_secs(180);
-/// Pause between two queries.
-const PAUSE: Duration = Duration::from_millis(250);
+const WAIT: Wait = Wait::up_to(Duration::from_secs(180)).every_ms(250);
 
 /// Where a node serves its metrics.
 pub(crate) fn metrics_address(node: usize) -> String {
@@ -67,21 +66,16 @@ impl<'a> Prometheus<'a> {
 
     /// Waits until a query selects something, and returns the labels of the first series.
     pub(crate) fn until(&self, query: &str) -> Value {
-        let began = Instant::now();
-        loop {
-            if let Some(labels) = self.query(query).pop() {
-                return labels;
-            }
-            assert!(began.elapsed() < TIMEOUT, "never {query}; alerts: {:?}", self.query("ALERTS"));
-            std::thread::sleep(PAUSE);
-        }
+        WAIT.until_ok(|| {
+            let never = || format!("never {query}; alerts: {:?}", self.query("ALERTS"));
+            self.query(query).pop().ok_or_else(never)
+        })
     }
 
     /// Waits until exactly these alerts are raised. Those with a `for` up to `patience` must fire,
     /// and the others may be pending.
     pub(crate) fn until_alerts(&self, expected: &[String], patience: Duration) {
-        let began = Instant::now();
-        loop {
+        WAIT.until_ok(|| {
             let groups = self.get("rules", "");
             let rules = groups["groups"][0]["rules"].as_array().map_or(&[][..], Vec::as_slice);
             let raised = rules.iter().filter(|rule| rule["alerts"][0].is_object());
@@ -98,11 +92,11 @@ impl<'a> Prometheus<'a> {
                 && !rules.is_empty()
                 && rules.iter().all(|rule| rule["health"] == "ok")
             {
-                return raised.for_each(check_summary);
+                raised.for_each(check_summary);
+                return Ok(());
             }
-            assert!(began.elapsed() < TIMEOUT, "{names:?} instead of {expected:?}: {groups}");
-            std::thread::sleep(PAUSE);
-        }
+            Err(format!("{names:?} instead of {expected:?}: {groups}"))
+        });
     }
 }
 

@@ -2,6 +2,7 @@
 //! failure. The next test removes the remains of a killed one.
 
 use nearstate_test_rig::node_file::{self, NodeFile};
+use nearstate_test_rig::wait::Wait;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -11,6 +12,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 /// The program under test. The gate names the optimized one, which keeps its leases on a busy host.
 pub(crate) const PROGRAM: &str = match option_env!("NEARSTATE_PROGRAM") {
@@ -29,6 +31,9 @@ const LONG_LEASES: &str = "timing = { heartbeat-ms = 30, election-min-ms = 500, 
                            election-max-ms = 700, lease-ms = 400 }";
 /// For tests of leases and of failovers.
 pub(crate) const DEFAULT_TIMING: &str = "";
+/// Limit of waits and of sockets. Even on a busy host only a hang reaches it.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const WAIT: Wait = Wait::up_to(TIMEOUT);
 
 static RIGS: AtomicU32 = AtomicU32::new(0);
 

@@ -2,16 +2,16 @@
 //! operators use. Open flows keep their external endpoints until they end.
 
 use crate::backup::restore;
-use crate::process::{Node, TIMEOUT, form, join, ready, start};
+use crate::process::{Node, form, join, ready, start};
 use crate::sender::Sender;
 use crate::settings::{edit, host, three_nodes, wait_for_replicas};
 use nearstate_nf_node::DropReason;
 use nearstate_store::{Endpoint, Epoch};
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Instant;
 
 const OLD: &str = "198.19.0.0/28";
 const NEW: &str = "203.0.113.8/30";
@@ -22,14 +22,7 @@ fn is_new(external: &Endpoint) -> bool {
 
 /// Waits until `nearstate nat pools` shows something.
 fn wait_for_pools(node: &Node, is_so: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let (_, pools) = node.json("nat pools --interval 0");
-        if is_so(&pools) {
-            return pools;
-        }
-        assert!(Instant::now() < deadline, "{pools:#}");
-    }
+    node.json_with("nat pools --interval 0", is_so)
 }
 
 fn is_empty(list: &Value) -> bool {
@@ -89,26 +82,20 @@ fn a_nat_gets_other_addresses_and_a_forward_while_flows_go_on() {
     assert_eq!(senders[1].external_of(host(later)), taken);
     assert!(nodes[2].run(&format!("end udp {}", host(later))).status.success());
     wait_for_pools(&nodes[1], |pools| is_empty(&pools["waiting_forwards"]));
-    let deadline = Instant::now() + TIMEOUT;
     for sender in &mut senders {
-        while sender.external_of(host(99)) != taken {
-            assert!(Instant::now() < deadline, "the forward is not in force");
-        }
+        WAIT.until("the forward is not in force", || sender.external_of(host(99)) == taken);
         assert_ne!(sender.external_of(host(later)), taken);
     }
 }
 
 /// Checks that the answers to these flows reach their hosts through a node.
 fn check_answers(sender: &mut Sender, flows: &[(Endpoint, Endpoint)]) {
-    let deadline = Instant::now() + TIMEOUT;
     for (inside, external) in flows {
-        loop {
-            match sender.answer(*external) {
-                Ok(reached) => break assert_eq!(reached, *inside),
-                Err(why @ DropReason::NoMapping) => panic!("{external}: {why:?}"),
-                Err(why) => assert!(Instant::now() < deadline, "{external}: {why:?}"),
-            }
-        }
+        let reached = WAIT.until_ok(|| match sender.answer(*external) {
+            Err(why @ DropReason::NoMapping) => panic!("{external}: {why:?}"),
+            outcome => outcome.map_err(|why| format!("{external}: {why:?}")),
+        });
+        assert_eq!(reached, *inside);
     }
 }
 
@@ -233,10 +220,7 @@ fn a_change_of_addresses_names_the_member_that_it_waits_for() {
     // The ports that have passed to other slots are a last version of the pools.
     let version = first.json("config show").1["version"].clone();
     let has_pools = |node: &Value| node["counters"]["pools_version"] == version;
-    let deadline = Instant::now() + TIMEOUT;
-    while !first.json("status").1["nodes"].as_array().unwrap().iter().all(has_pools) {
-        assert!(Instant::now() < deadline, "the shards never get version {version}");
-    }
+    first.json_with("status", |status| status["nodes"].as_array().unwrap().iter().all(has_pools));
     third.end_by(Signal::KILL);
     assert!(!printed("nat pools --interval 0").contains("waits"), "the change is complete");
     edit(&first, &file, NEW, "203.0.113.8/29");

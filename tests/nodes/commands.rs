@@ -4,6 +4,7 @@
 use crate::process::{CLUSTER, Node, PROGRAM, TIMEOUT, command, form, join, ready, start};
 use crate::sender::Sender;
 use nearstate_store::Endpoint;
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -26,30 +27,12 @@ fn ask(node: &Node, command: &str) -> (bool, String) {
 
 /// Repeats a command until it succeeds. On a busy machine a shard may have no owner for a moment,
 /// and commands that need the owner fail.
-fn told<T: std::fmt::Debug>(mut ask: impl FnMut() -> (bool, T)) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match ask() {
-            (true, said) => return said,
-            (false, said) => assert!(Instant::now() < deadline, "{said:#?}"),
-        }
-    }
+fn told<T: std::fmt::Debug>(ask: impl FnMut() -> (bool, T)) -> T {
+    WAIT.until_answer(ask, |(has_succeeded, _)| *has_succeeded).1
 }
 
 fn json_of(node: &Node, command: &str) -> Value {
     told(|| node.json(command))
-}
-
-/// Repeats a command until its answer meets a condition.
-fn ask_until(node: &Node, command: &str, mut wanted: impl FnMut(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let (_, said) = node.json(command);
-        if wanted(&said) {
-            return said;
-        }
-        assert!(Instant::now() < deadline, "{command}: {said:#}");
-    }
 }
 
 /// Sends a packet of each flow through a node. Returns the external endpoint of the last flow.
@@ -77,14 +60,13 @@ fn operators_can_inspect_running_nodes_and_check_the_files_of_stopped_ones() {
     let mut first = start(directory, "n1.toml", &durable(form(directory)));
     let config = durable(join(directory, "n2", &first.listen));
     let mut second = start(directory, "n2.toml", &config);
-    ask_until(&first, "store hash", has_two_replicas);
+    first.json_with("store hash", has_two_replicas);
     let external = send(&first).to_string();
 
     // Both nodes have the same state, with three entries per flow.
-    let hashes = ask_until(&second, "store hash", has_two_replicas);
+    let hashes = second.json_with("store hash", has_two_replicas);
     assert_eq!(hashes["shards"].as_array().unwrap().len(), 3, "{hashes:#}");
-    let stat =
-        ask_until(&second, "store stat", |said| said["shards"].as_array().unwrap().len() == 3);
+    let stat = second.json_with("store stat", |said| said["shards"].as_array().unwrap().len() == 3);
     let tables = stat["shards"].as_array().unwrap().iter().map(|shard| &shard["table"]);
     let entries: u64 = tables.filter_map(|table| table["entries"].as_u64()).sum();
     assert_eq!(entries, 3 * u64::from(FLOWS), "{stat:#}");
@@ -254,7 +236,7 @@ fn check_explain(node: &Node) {
         }
         is_known && KINDS.iter().all(|kind| owned(said, kind).is_some())
     };
-    let said = ask_until(node, command, counted);
+    let said = node.json_with(command, counted);
     for kind in KINDS {
         let owned = owned(&said, kind).unwrap();
         assert_eq!(owned["ttl_s"], if kind == "nat-in" { 0 } else { 300 }, "{said:#}");
@@ -347,7 +329,7 @@ fn contents(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 /// The state hashes of a node's replicas, after they have applied all committed entries.
 fn settled_hashes(node: &Node) -> Vec<Value> {
     let mut last = Vec::new();
-    ask_until(node, "store hash", |said| {
+    node.json_with("store hash", |said| {
         let shards = said["shards"].as_array().unwrap().iter();
         let replicas = shards.flat_map(|shard| shard["replicas"].as_array().unwrap().clone());
         let own = replicas.filter(|replica| replica["id"] == node.id.0).collect::<Vec<_>>();

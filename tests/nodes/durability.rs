@@ -5,6 +5,7 @@ use crate::process::{CLUSTER, Node, Starting, TIMEOUT, command, form, join, own_
 use crate::sender::Sender;
 use nearstate_placement::messages::api::{Request, ShardRole};
 use nearstate_store::{Endpoint, Epoch, NodeId};
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -200,16 +201,12 @@ fn a_node_with_an_older_copy_of_its_files_does_not_vote_and_joins_anew() {
     let config = join(place.path(), "n3", &seed);
     let config = config.replacen("name =", "end-with-stdin = true\nname =", 1);
     let third = place.command("n3", &config).stdin(Stdio::piped()).spawn().unwrap();
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let (well, said) = second.json("status");
-        let nodes = said["nodes"].as_array().unwrap();
-        if nodes.iter().any(|node| node["counters"]["files_outdated"] == 1) {
-            assert!(!well && said["shards_without_majority"] != serde_json::json!([]), "{said:#}");
-            break;
-        }
-        assert!(Instant::now() < deadline, "{said:#}");
-    }
+    let is_outdated = |node: &serde_json::Value| node["counters"]["files_outdated"] == 1;
+    let (well, said) = WAIT.until_answer(
+        || second.json("status"),
+        |(_, said)| said["nodes"].as_array().unwrap().iter().any(is_outdated),
+    );
+    assert!(!well && said["shards_without_majority"] != serde_json::json!([]), "{said:#}");
     let first = place.ready("n1", place.form().spawn().unwrap());
     let nodes = [first, second, place.ready("n3", third)];
     assert!(nodes[2].id > NodeId(3), "it came back under its old id");

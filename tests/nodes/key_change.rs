@@ -5,6 +5,7 @@ use crate::process::{Node, PROGRAM, TIMEOUT, form, join, start};
 use crate::sender::Sender;
 use nearstate_placement::Map;
 use nearstate_store::{Endpoint, NodeId, ShardId, Term};
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -12,7 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread::JoinHandle;
-use std::time::Instant;
 
 /// Flows that are open at the same time.
 const FLOWS_MAX: usize = 3000;
@@ -227,10 +227,7 @@ fn nodes_that_miss_the_last_step_refuse_the_old_key_too() {
     operator.copy_to(&["n1"]);
     assert!(first.run("reload").status.success());
     let third = start("n3");
-    let deadline = Instant::now() + TIMEOUT;
-    while accepts_old(&second) || accepts_old(&third) {
-        assert!(Instant::now() < deadline, "the old key stays valid");
-    }
+    WAIT.until("the old key stays valid", || !accepts_old(&second) && !accepts_old(&third));
     let (is_done, said) = second.json("reload");
     let error = said["nodes"][0]["error"].as_str().unwrap_or_default();
     assert!(!is_done && error.contains("still has the old key"), "{said:#}");

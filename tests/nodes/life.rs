@@ -1,15 +1,15 @@
 //! Start, join, shutdown and failure of nodes, and their messages about it.
 
-use crate::process::{Node, PROGRAM, TIMEOUT, command, form, join, own_address, ready, start};
+use crate::process::{Node, PROGRAM, command, form, join, own_address, ready, start};
 use nearstate_placement::messages::api::ShardRole;
 use nearstate_placement::{Map, MemberState};
 use nearstate_store::{Epoch, NodeId, ShardId, Term};
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Instant;
 
 /// Waits until every shard has this many voters and its preferred owner, and this node owns a
 /// shard.
@@ -74,16 +74,12 @@ fn status_and_trace_work_on_a_cluster_of_two_nodes() {
                11aeca0a000001c0000201 04d2 0035 000c 0000 61626364";
     let hex: String = hex.split_whitespace().collect();
     for node in [&first, &second] {
-        let deadline = Instant::now() + TIMEOUT;
-        let words = loop {
-            let way = node.run(&format!("trace --side inside --hex {hex}"));
-            let words = String::from_utf8(way.stdout).unwrap();
-            // On a busy machine an owner may renew its lease late.
-            if !words.contains("no lease at the moment") {
-                break words;
-            }
-            assert!(Instant::now() < deadline, "{words}");
-        };
+        let trace = format!("trace --side inside --hex {hex}");
+        // On a busy machine an owner may renew its lease late.
+        let words = WAIT.until_answer(
+            || String::from_utf8(node.run(&trace).stdout).unwrap(),
+            |words| !words.contains("no lease at the moment"),
+        );
         for said in [
             "from inside: UDP, udp 10.0.0.1:1234 -> 192.0.2.1:53",
             "the owner, under its lease",
@@ -457,12 +453,5 @@ fn forget_lets_a_cluster_continue_without_its_lost_majority() {
     let fourth = start(directory, "n4.toml", &join(directory, "n4", &first.listen));
     let has_place = |map: &Map| map.shards.iter().all(|s| s.replicas.contains(&fourth.id));
     first.map_with(Epoch(0), has_place);
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let (code, words) = said("status");
-        if code == Some(0) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{words}");
-    }
+    WAIT.until_answer(|| said("status"), |(code, _)| *code == Some(0));
 }

@@ -6,6 +6,7 @@ use nearstate_placement::messages::api::{Request, Response, StatusReport};
 use nearstate_store::server::client::{Client, Wanted};
 use nearstate_store::{ClusterKey, Epoch, NodeId};
 use nearstate_test_rig::node_file::{self, NodeFile};
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
@@ -24,7 +25,7 @@ pub(crate) const PROGRAM: &str = match option_env!("NEARSTATE_PROGRAM") {
 /// Name of every cluster here. The clusters of two tests never meet, because they share no seeds.
 pub(crate) const CLUSTER: &str = "test";
 /// Timeout of every wait. Even on a busy machine only a hang reaches it.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = nearstate_test_rig::TIMEOUT;
 
 /// A loopback address that no other test uses, so no other process takes the port of a node while
 /// the node restarts.
@@ -204,6 +205,33 @@ impl Node {
         (output.status.success(), said.unwrap_or_else(|error| panic!("{error}: {told}")))
     }
 
+    /// Repeats a command with `--json` until its output meets a condition, whatever its exit code.
+    #[track_caller]
+    pub(crate) fn json_with(
+        &self,
+        words: &str,
+        mut is_wanted: impl FnMut(&Value) -> bool,
+    ) -> Value {
+        WAIT.until_ok(|| {
+            let (_, said) = self.json(words);
+            if is_wanted(&said) { Ok(said) } else { Err(format!("{words}: {said:#}")) }
+        })
+    }
+
+    /// Waits for a healthy status in which all shards have their replicas and a condition holds.
+    #[track_caller]
+    pub(crate) fn whole_status_with(&self, is_wanted: impl Fn(&Value) -> bool) -> Value {
+        WAIT.until_ok(|| {
+            let (is_healthy, status) = self.json("status");
+            let is_whole = status["shards_short_of_replicas"].as_array().is_some_and(Vec::is_empty);
+            if is_healthy && is_whole && is_wanted(&status) {
+                Ok(status)
+            } else {
+                Err(format!("{status:#}"))
+            }
+        })
+    }
+
     /// Sends a request. Returns `None` if the node does not answer.
     pub(crate) fn try_ask(&self, request: &Request) -> Option<Response> {
         Some(Response::decode(&self.try_call(request.encode())?).unwrap())
@@ -248,12 +276,9 @@ impl Node {
     /// Waits until this many replicas of every shard are equal, and checks that no port has leaked.
     /// Returns the number of ports in use.
     pub(crate) fn replicas_agree(&self, replicas: u64) -> u64 {
-        let deadline = Instant::now() + TIMEOUT;
         let all = self.map_with(Epoch(0), |_| true).shards.len();
-        loop {
-            let (_, said) = self.json("store hash");
+        let said = self.json_with("store hash", |said| {
             let shards = said["shards"].as_array().unwrap();
-            let ports = |shard: &Value| shard["replicas"][0]["ports"]["live"].as_u64();
             for replica in shards.iter().flat_map(|shard| shard["replicas"].as_array().unwrap()) {
                 assert_ne!(replica["ports"]["leaks"], true, "{said:#}");
             }
@@ -261,10 +286,9 @@ impl Node {
                 assert_ne!(shard["verdict"], "differ", "{said:#}");
                 shard["agreeing"].as_u64() == Some(replicas)
             };
-            if shards.len() == all && shards.iter().all(agree) {
-                return shards.iter().filter_map(ports).sum();
-            }
-            assert!(Instant::now() < deadline, "{said:#}");
-        }
+            shards.len() == all && shards.iter().all(agree)
+        });
+        let ports = |shard: &Value| shard["replicas"][0]["ports"]["live"].as_u64();
+        said["shards"].as_array().unwrap().iter().filter_map(ports).sum()
     }
 }

@@ -4,6 +4,7 @@ use crate::outputs::request;
 use crate::process::{Node, PROGRAM, TIMEOUT, command, form, own_address, ready, start};
 use nearstate_placement::messages::api::Request;
 use nearstate_test_needs::programs;
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use serde_json::json;
 use std::net::TcpStream;
@@ -13,14 +14,6 @@ use std::time::Instant;
 
 fn with_metrics(config: &str, address: &str) -> String {
     config.replace("listen =", &format!("metrics = \"{address}\"\nlisten ="))
-}
-
-/// Repeats a check until it succeeds.
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "{what}");
-    }
 }
 
 #[test]
@@ -85,7 +78,7 @@ fn a_reload_warns_of_probable_mistakes_and_names_slots_only_if_the_file_does() {
     let has_warned = || std::fs::read_to_string(&log).unwrap().contains("write 10.0.0.0/24");
     assert!(!has_warned());
     needs_restart(config.replace("[chain.nat]", "inside = [\"10.0.0.0\"]\n[chain.nat]"));
-    until("the log never has the warning", has_warned);
+    WAIT.until("the log never has the warning", has_warned);
 }
 
 /// Runs a node without a terminal, as a service manager does.
@@ -110,7 +103,7 @@ fn a_service_reads_its_configuration_again_at_sighup() {
         let config = if metrics { with_metrics(&config, &address) } else { config };
         std::fs::write(directory.join("n1.toml"), config).unwrap();
         node.signal(Signal::HUP);
-        until("the address never changes", || TcpStream::connect(&address).is_ok() == metrics);
+        WAIT.until("the address never changes", || TcpStream::connect(&address).is_ok() == metrics);
     }
     assert_eq!(node.end_by(Signal::TERM), Some(0));
 }

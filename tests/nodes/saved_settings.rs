@@ -1,16 +1,16 @@
 //! Ends all nodes of a cluster in memory, and checks with which settings the next one starts.
 
-use crate::process::{Node, Starting, TIMEOUT, command, form, join, own_address, start};
+use crate::process::{Node, Starting, command, form, join, own_address, start};
 use crate::sender::Sender;
 use crate::settings::{edit, host, refusal};
 use nearstate_placement::messages::backup_file::{BackupReader, BackupWriter};
 use nearstate_placement::system::settings::Settings;
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::fs;
 use std::io::Cursor;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 const ALLOW: &str = "\"allow out any\"";
 
@@ -29,13 +29,6 @@ fn change(node: &Node, directory: &Path, from: &str, to: &str) -> Value {
 
 fn shown(node: &Node) -> String {
     String::from_utf8(node.run("config show").stdout).unwrap()
-}
-
-fn wait_until(what: &str, is_done: impl Fn() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !is_done() {
-        assert!(Instant::now() < deadline, "{what}");
-    }
 }
 
 /// Returns the path of the newest saved settings of a node.
@@ -119,11 +112,11 @@ fn the_newest_settings_come_from_a_node_that_starts_before_or_after_the_founder(
 
     let nodes = start_both();
     let has_them = |node| shown(node).contains("port 22");
-    wait_until("the late node gives its settings", || nodes.iter().all(has_them));
+    WAIT.until("the late node gives its settings", || nodes.iter().all(has_them));
     change_and_crash(nodes, 23);
 
     let early = Starting::new(directory, "n2.toml", command(directory, "n2.toml", &joiner));
-    wait_until("n2 listens", || std::net::TcpStream::connect(&second).is_ok());
+    WAIT.until("n2 listens", || std::net::TcpStream::connect(&second).is_ok());
     let nodes = [start(directory, "n1.toml", &founder), early.ready()];
     let (_, history) = nodes[0].json("config history");
     let versions = history["versions"].as_array().unwrap();
@@ -149,7 +142,7 @@ fn a_founder_gets_the_files_of_the_settings_from_a_starting_node() {
 
     // Each member would offer its saved settings itself, so only the founder's log is a proof.
     let _early = Starting::new(directory, "n2.toml", command(directory, "n2.toml", &joiner));
-    wait_until("n2 listens", || std::net::TcpStream::connect(&second).is_ok());
+    WAIT.until("n2 listens", || std::net::TcpStream::connect(&second).is_ok());
     let starting = Starting::new(directory, "n1.toml", command(directory, "n1.toml", &founder));
     let line = starting.says("the saved settings of an earlier one");
     assert!(line.contains("the cluster takes"), "{line}");
@@ -170,7 +163,7 @@ fn a_failed_save_is_reported_and_repeated() {
     let is_unsaved = || node.json("status").1["nodes"][0]["counters"]["settings_unsaved"] == 1;
     assert!(is_unsaved());
     fs::remove_dir(obstacle).unwrap();
-    wait_until("the node saves again", || !is_unsaved());
+    WAIT.until("the node saves again", || !is_unsaved());
     assert!(fs::read_to_string(file).unwrap().contains("port 22"));
 }
 
@@ -208,7 +201,7 @@ fn restore_after_a_change(prepare: fn(&Path)) {
     let node = starting.ready();
     assert!(!shown(&node).contains("port 25"));
     let saved = || fs::read_to_string(saved_file(directory, "n1")).unwrap();
-    wait_until("the next cluster gets the settings of the backup", || !saved().contains("port 25"));
+    WAIT.until("the next cluster gets the settings of the backup", || !saved().contains("port 25"));
 }
 
 #[test]

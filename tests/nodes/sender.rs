@@ -6,6 +6,7 @@ use nearstate_nf_node::packet::{PacketBuilder, parse};
 use nearstate_nf_node::port::shm::{ShmEvent, ShmPeer};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::Endpoint;
+use nearstate_test_rig::wait::WAIT;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -27,43 +28,22 @@ impl Sender {
     /// Sends a packet from outside that the node has to drop.
     pub(crate) fn be_refused(&mut self, from: Endpoint, to: Endpoint) {
         let frame = PacketBuilder::udp(from, to).payload(b"!").build();
-        self.0.push(Side::Outside, 0, &frame).unwrap();
-        self.0.flush();
-        let bell = self.0.bell();
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            assert!(Instant::now() < deadline, "a packet has no outcome");
-            let seen = bell.count();
-            match self.0.pop() {
-                Some(ShmEvent::Packet { .. }) => panic!("an unwanted packet has left"),
-                Some(ShmEvent::Dropped { .. }) => return,
-                None => drop(bell.wait(seen, Duration::from_secs(1))),
-            }
-        }
+        assert!(self.pass_frame(Side::Outside, &frame).is_err(), "an unwanted packet has left");
     }
 
     /// Sends a packet from an inside endpoint until it leaves, and returns its external endpoint.
     /// The flow's state is committed then. A shard without an owner drops it.
     pub(crate) fn external_of(&mut self, inside: Endpoint) -> Endpoint {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            match self.send(inside) {
-                Ok(external) => return external,
-                Err(why) => assert!(Instant::now() < deadline, "a packet of {inside}: {why:?}"),
-            }
-        }
+        WAIT.until_ok(|| self.send(inside).map_err(|why| format!("a packet of {inside}: {why:?}")))
     }
 
     /// Sends a packet from an inside endpoint until a rule denies it.
     pub(crate) fn be_denied(&mut self, inside: Endpoint) {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            match self.send(inside) {
-                Err(DropReason::RuleDenied) => return,
-                Err(why) => assert!(Instant::now() < deadline, "a packet of {inside}: {why:?}"),
-                Ok(external) => panic!("a packet of {inside} has left as {external}"),
-            }
-        }
+        WAIT.until_ok(|| match self.send(inside) {
+            Err(DropReason::RuleDenied) => Ok(()),
+            Err(why) => Err(format!("a packet of {inside}: {why:?}")),
+            Ok(external) => panic!("a packet of {inside} has left as {external}"),
+        });
     }
 
     /// Sends one packet. Returns its external endpoint, or the drop reason.

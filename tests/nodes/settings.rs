@@ -1,15 +1,15 @@
 //! Changes the settings of a running cluster by the commands that operators use, while packets pass
 //! through all nodes.
 
-use crate::process::{Node, TIMEOUT, form, join, own_address, start};
+use crate::process::{Node, form, join, own_address, start};
 use crate::sender::Sender;
 use nearstate_placement::Side;
 use nearstate_placement::system::settings::LEVEL;
 use nearstate_store::splitmix::mix;
 use nearstate_store::{Endpoint, Epoch};
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use std::path::Path;
-use std::time::Instant;
 
 pub(crate) const fn host(number: u8) -> Endpoint {
     Endpoint::v4([10, 0, 0, number], 4000)
@@ -30,15 +30,9 @@ pub(crate) fn three_nodes(directory: &Path) -> Vec<Node> {
 
 /// Waits until all replicas of all shards vote and have caught up.
 pub(crate) fn wait_for_replicas(node: &Node) {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let (is_healthy, status) = node.json("status");
-        let is_empty = |key: &str| status[key].as_array().is_some_and(Vec::is_empty);
-        if is_healthy && is_empty("shards_short_of_replicas") && is_empty("replicas_behind") {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{status:#}");
-    }
+    node.whole_status_with(|status| {
+        status["replicas_behind"].as_array().is_some_and(Vec::is_empty)
+    });
 }
 
 /// Runs a command that must fail, and returns its error.
@@ -130,11 +124,11 @@ fn a_denied_flow_ends_at_the_load_balancer_too() {
     let config = form(scratch.path()).split_once("[chain]").unwrap().0.to_owned() + chain;
     let node = start(scratch.path(), "n1.toml", &config);
     let mut sender = Sender::new(&node);
-    let deadline = Instant::now() + TIMEOUT;
     for client in [1, 2].map(|host| Endpoint::v4([192, 0, 2, host], 4000)) {
-        while sender.pass(Side::Outside, client, Endpoint::v4([203, 0, 113, 80], 53)).is_err() {
-            assert!(Instant::now() < deadline, "no packet of {client} passes");
-        }
+        let service = Endpoint::v4([203, 0, 113, 80], 53);
+        WAIT.until(&format!("no packet of {client} passes"), || {
+            sender.pass(Side::Outside, client, service).is_ok()
+        });
     }
     std::fs::write(&file, chain.replace("['allow", "['deny in any from 192.0.2.1', 'allow"))
         .unwrap();
@@ -158,10 +152,7 @@ fn undo_and_revert_name_the_version_that_they_restore() {
     assert_eq!(node.json(&apply).1["version"], 2);
     edit(&node, &file, "\"allow out any\"", "\"allow out any\", \"deny out udp\"");
     // The addresses close, and more shards add a version. The file stays valid.
-    let deadline = Instant::now() + TIMEOUT;
-    while node.json("config show --version 2").1["version"] != 3 {
-        assert!(Instant::now() < deadline, "the addresses never close");
-    }
+    node.json_with("config show --version 2", |said| said["version"] == 3);
     assert!(node.run("shards 3").status.success());
     let (_, applied) = node.json(&apply);
     assert_eq!(applied["version"], 5);

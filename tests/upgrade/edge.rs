@@ -10,6 +10,7 @@ use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
 use crate::trunk::{connect, switch};
 use nearstate_placement::system::settings::LEVEL;
 use nearstate_test_rig::node_file;
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -18,7 +19,6 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 const TARGET: &str = "--node 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --cluster network";
 const EDGE: &str = "as = 65000\naddress = '10.255.0.1'\n[[peer]]\naddress = '192.0.2.9'\n\
@@ -35,14 +35,7 @@ const TENANT_VLAN: u16 = 100;
 /// Repeats a look until it succeeds. The error says what the last one has seen.
 #[track_caller]
 fn until<T, E: Debug>(mut look: impl FnMut() -> Result<T, E>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match look() {
-            Ok(found) => return found,
-            Err(seen) => assert!(Instant::now() < deadline, "{seen:#?}"),
-        }
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    WAIT.every_ms(200).until_ok(|| look().map_err(|seen| format!("{seen:#?}")))
 }
 
 fn tenant_file(name: &str, vlan: u16, external: &str) -> String {

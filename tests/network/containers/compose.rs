@@ -3,7 +3,8 @@
 use super::echo::{self, Echo};
 use super::{engine_with_images, is_whole};
 use nearstate_test_rig::docker::{IMAGE, PROJECT};
-use nearstate_test_rig::enclosure::{Enclosure, eventually};
+use nearstate_test_rig::enclosure::Enclosure;
+use nearstate_test_rig::wait::eventually;
 
 /// A client that trusts only the cluster's CA, and keeps its cookies.
 const CURL: &str = "curl -sS --fail --cacert ca.pem --cookie cookies --cookie-jar cookies";

@@ -3,7 +3,8 @@
 use super::echo::{self, Echo};
 use super::{engine_with_images, is_whole};
 use nearstate_test_rig::docker::{BUSYBOX, IMAGE, PROJECT};
-use nearstate_test_rig::enclosure::{Enclosure, eventually};
+use nearstate_test_rig::enclosure::Enclosure;
+use nearstate_test_rig::wait::eventually;
 
 /// What differs from the chart's defaults on one small machine.
 const VALUES: &str = "

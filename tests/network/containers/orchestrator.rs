@@ -4,7 +4,8 @@ use super::is_whole;
 use crate::rig::PROGRAM;
 use nearstate_test_needs as needs;
 use nearstate_test_rig::docker::{BUSYBOX, Engine, IMAGE, PROGRAMS};
-use nearstate_test_rig::enclosure::{Enclosure, eventually};
+use nearstate_test_rig::enclosure::Enclosure;
+use nearstate_test_rig::wait::eventually;
 use std::path::Path;
 use std::process::Command;
 

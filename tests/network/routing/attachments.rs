@@ -2,13 +2,12 @@
 
 use crate::cluster::until;
 use crate::ports::{FORM, counters};
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, SERVER, can_use};
+use crate::rig::{CLIENT, NODES, PROGRAM, Rig, SERVER, TIMEOUT, WAIT, can_use};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, UdpSocket};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
-const TIMEOUT: Duration = Duration::from_secs(60);
 const LAB: &str = "[[router.attachment]]\nname = 'lab'\nzone = 'inside'\ninterface = 'in2'\n\
                    addresses = ['10.0.5.1/24']\n";
 const PROVIDER: &str = "[[router.attachment]]\nname = 'second'\nzone = 'outside'\n\
@@ -52,13 +51,7 @@ impl Talk {
     }
 
     fn until_passing(&self) -> IpAddr {
-        let began = Instant::now();
-        loop {
-            if let Some(source) = self.exchange(Duration::from_millis(300)) {
-                return source;
-            }
-            assert!(began.elapsed() < TIMEOUT, "nothing passes");
-        }
+        WAIT.until_some("nothing passes", || self.exchange(Duration::from_millis(300)))
     }
 }
 

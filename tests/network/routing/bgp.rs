@@ -3,10 +3,12 @@
 use crate::cluster::until_whole;
 use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
 use nearstate_test_rig::node_file;
+use nearstate_test_rig::wait::Wait;
 use rustix::process::{Pid, Signal, kill_process};
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+const WAIT: Wait = Wait::up_to(Duration::from_secs(90)).every_ms(50);
 /// The router of the manual. It takes any node of its network, and spreads packets over all.
 const BIRD: &str = r#"
     router id ADDRESS;
@@ -35,14 +37,6 @@ const ROUTER: &str = r#"
 const FAR: &str = "203.0.113.9";
 const POOL: &str = "198.19.0.0/28";
 
-fn until(what: &str, holds: impl Fn() -> bool) {
-    let end = Instant::now() + Duration::from_secs(90);
-    while !holds() {
-        assert!(Instant::now() < end, "{what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 fn start_bird(rig: &Rig, host: &str, [address, network, behind]: [&str; 3]) -> Running {
     let text =
         BIRD.replace("ADDRESS", address).replace("NETWORK", network).replace("BEHIND", behind);
@@ -66,7 +60,7 @@ fn configure(rig: &Rig, node: usize, router: &str) -> String {
 /// Waits until both routers send their packets to exactly these nodes.
 fn until_next_hops(rig: &Rig, nodes: &[usize]) {
     for (host, to, network) in [(CLIENT, "default", "10.0.0"), (SERVER, POOL, "192.0.2")] {
-        until(&format!("{host} has the next hops {nodes:?}"), || {
+        WAIT.until(&format!("{host} has the next hops {nodes:?}"), || {
             let route = rig.run(host, &format!("ip route show {to} proto bird"));
             let has = |node: &usize| route.contains(&format!("via {network}.1{node} "));
             (1..=3).filter(has).eq(nodes.iter().copied())
@@ -91,14 +85,14 @@ fn routers_follow_nodes_that_start_reload_end_and_die() {
     until_next_hops(&rig, &[1, 2, 3]);
     until_whole(&rig);
     let ping = format!("ping -n -c 1 -W 5 {FAR}");
-    until("a ping passes", || rig.attempt(CLIENT, &ping).0);
+    WAIT.until("a ping passes", || rig.attempt(CLIENT, &ping).0);
 
     let tagged = ROUTER.replace(r#"["pools"]"#, r#"["pools"], communities = ["65000:7"]"#);
     configure(&rig, 1, &tagged);
     let said = rig.run(NODES, &format!("{PROGRAM} reload --node 127.0.0.1:7001 --cluster network"));
     assert!(said.contains("router.bgp.peer"), "{said}");
     let birdc = |words: &str| rig.run(SERVER, &format!("birdc -s {SERVER}.ctl {words}"));
-    until("the community arrives", || birdc("show route all").contains("(65000,7)"));
+    WAIT.until("the community arrives", || birdc("show route all").contains("(65000,7)"));
 
     let mut steady = rig.command(CLIENT, &format!("ping -n -q -i 0.02 -c 250 -W 20 {FAR}"));
     let steady = steady.stdout(Stdio::piped()).spawn().unwrap();
@@ -114,7 +108,7 @@ fn routers_follow_nodes_that_start_reload_end_and_die() {
     until_whole(&rig);
     nodes[1].child.kill().unwrap();
     until_next_hops(&rig, &[1, 3]);
-    until("a ping passes again", || rig.attempt(CLIENT, &ping).0);
+    WAIT.until("a ping passes again", || rig.attempt(CLIENT, &ping).0);
 
     // A node withdraws for a link that another node has, but not if all lack it.
     for node in [1, 3] {
@@ -152,7 +146,7 @@ fn a_linux_host_configures_itself_from_advertisements() {
         addresses = ["2001:db8:2::2/64"]
     "#;
     let _node = rig.start(NODES, &configure(&rig, 1, router));
-    until("a ping passes", || rig.attempt(CLIENT, "ping -n -c 1 -W 2 2001:db8:2::9").0);
+    WAIT.until("a ping passes", || rig.attempt(CLIENT, "ping -n -c 1 -W 2 2001:db8:2::9").0);
     let route = rig.run(CLIENT, "ip -6 route show default");
     assert!(route.contains("proto ra") && route.contains("mtu 1400"), "{route}");
 }

@@ -3,16 +3,15 @@
 use super::trunk::{connect, switch};
 use crate::ending::Connection;
 use crate::ports::{FORM, counters};
-use crate::rig::{NODES, PROGRAM, Rig, Running, SERVER, can_use};
+use crate::rig::{NODES, PROGRAM, Rig, Running, SERVER, TIMEOUT, WAIT, can_use};
 use nearstate_test_rig::node_file::NodeFile;
 use serde_json::Value;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
-const TIMEOUT: Duration = Duration::from_secs(60);
 const SERVICE: &str = "192.0.2.9:7000";
 /// Three fragments.
 const LONG_BYTES: usize = 4000;
@@ -177,19 +176,18 @@ fn download(rig: &Rig, listener: &TcpListener, tenant: &Tenant) {
 
 /// Waits until the usage of a tenant is what its host and the server have counted.
 fn usage_is_that_of_the_hosts(rig: &Rig, name: &str) {
-    let began = Instant::now();
-    loop {
+    WAIT.every_ms(100).until_ok(|| {
         let words = format!("{PROGRAM} usage --json --from 2020-01-01 --tenant {name} {TARGET}");
         let sheet: Value = serde_json::from_str(&rig.run(NODES, &words)).unwrap();
         let keys = [["packets_out", "bytes_out"], ["packets_in", "bytes_in"]];
         let metered = keys.map(|both| both.map(|key| sheet["lines"][0][key].as_u64().unwrap_or(0)));
         let arrived = [SERVER, name].map(|host| counted(rig, host, name));
-        if metered == arrived {
-            return assert!(arrived[1][1] > DOWNLOAD_BYTES as u64);
+        if metered != arrived {
+            return Err(format!("{name}: metered {metered:?}, arrived {arrived:?}"));
         }
-        assert!(began.elapsed() < TIMEOUT, "{name}: metered {metered:?}, arrived {arrived:?}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+        assert!(arrived[1][1] > DOWNLOAD_BYTES as u64);
+        Ok(())
+    });
 }
 
 #[test]
@@ -283,8 +281,7 @@ fn checked_services(tenant: &Tenant) -> String {
 
 /// Waits until each backend of a tenant is up, or down for this reason.
 fn until_health(rig: &Rig, tenant: &Tenant, reasons: [Option<&str>; 4]) {
-    let began = Instant::now();
-    loop {
+    WAIT.until_ok(|| {
         let words = format!("{PROGRAM} backends --json --tenant {} {TARGET}", tenant.name);
         let report: Value = serde_json::from_str(&rig.attempt(NODES, &words).1).unwrap_or_default();
         let has = |(at, reason): (usize, Option<&str>)| {
@@ -292,11 +289,9 @@ fn until_health(rig: &Rig, tenant: &Tenant, reasons: [Option<&str>; 4]) {
             backend["health"] == reason.map_or("up", |_| "down")
                 && backend["reason"].as_str() == reason
         };
-        if reasons.into_iter().enumerate().all(has) {
-            return;
-        }
-        assert!(began.elapsed() < TIMEOUT, "{}: {report:#}", tenant.name);
-    }
+        let is_so = reasons.into_iter().enumerate().all(has);
+        if is_so { Ok(()) } else { Err(format!("{}: {report:#}", tenant.name)) }
+    });
 }
 
 /// Starts the backends of a tenant. The long certificate takes several segments.

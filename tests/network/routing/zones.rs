@@ -1,12 +1,11 @@
 //! `examples/dmz.toml` passes the same connections as Linux with nftables and the same policy.
 
 use super::trunk::switch;
-use crate::rig::{NODES, PROGRAM, Rig, Running, can_use};
+use crate::rig::{NODES, PROGRAM, Rig, Running, WAIT, can_use};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 /// A host with its address and its gateway. Its cable has the host's name at the gateway.
 struct Host(&'static str, &'static str, &'static str);
@@ -138,14 +137,7 @@ impl Site {
 
     /// On a busy machine a connection may fail for lack of time, so the test tries again.
     fn until(&self, holds: impl Fn(&str) -> bool) -> String {
-        let end = Instant::now() + Duration::from_secs(60);
-        loop {
-            let outcomes = self.outcomes();
-            if holds(&outcomes) {
-                return outcomes;
-            }
-            assert!(Instant::now() < end, "{outcomes}");
-        }
+        WAIT.until_answer(|| self.outcomes(), |outcomes| holds(outcomes))
     }
 }
 

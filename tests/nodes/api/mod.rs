@@ -21,11 +21,11 @@ mod settings;
 mod tenants;
 mod tls;
 
-use crate::process::{self, Node, TIMEOUT, form, join, own_address};
+use crate::process::{self, Node, form, join, own_address};
 use crate::settings::wait_for_replicas;
 use http::Client;
+use nearstate_test_rig::wait::WAIT;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 /// A node, and an administrator of its API.
 struct Served {
@@ -35,15 +35,8 @@ struct Served {
 
 /// Repeats a look until it finds something.
 #[track_caller]
-pub(crate) fn eventually<T>(mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "it never happens");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+pub(crate) fn eventually<T>(look: impl FnMut() -> Option<T>) -> T {
+    WAIT.every_ms(20).until_some("it never happens", look)
 }
 
 /// Runs a command that must succeed, and returns its output without the end of the last line.

@@ -4,7 +4,7 @@ use super::items;
 use super::size::Size;
 use super::switch::Cable;
 use nearstate_placement::Side;
-use nearstate_test_rig::enclosure::eventually;
+use nearstate_test_rig::wait::eventually;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;

@@ -8,6 +8,7 @@ use super::switch::{Datagram, Ends, Switch};
 use crate::api::http::{Client, Response};
 use crate::process::{self, CLUSTER, Node, PROGRAM};
 use nearstate_test_rig::node_file::NodeFile;
+use nearstate_test_rig::wait::Wait;
 use serde_json::Value;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +28,7 @@ pub(super) const SPARE_ENTRIES: u32 = 1_000;
 /// Leases that outlast the pauses of a busy host.
 const TIMING: &str = "timing = { heartbeat-ms = 100, election-min-ms = 3000, \
                       election-max-ms = 4000, lease-ms = 2000 }";
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const LOOK_AGAIN_MS: u64 = 250;
 const ANSWER_BYTES_SHOWN: usize = 1_200;
 
 /// The sums of consecutive calls of one command or route.
@@ -240,15 +241,11 @@ impl Site {
     /// Repeats a command until its JSON shows an event that nothing announces.
     #[track_caller]
     pub(super) fn until(&self, words: &str, has_happened: impl Fn(&Value) -> bool) -> Value {
-        let deadline = Instant::now() + self.size.timeout;
-        loop {
+        let message = format!("`{words}` never shows what is awaited");
+        Wait::up_to(self.size.timeout).every_ms(LOOK_AGAIN_MS).until_some(&message, || {
             let answer = serde_json::from_str(&self.attempt(&format!("{words} --json")).output);
-            if let Some(answer) = answer.ok().filter(&has_happened) {
-                return answer;
-            }
-            assert!(Instant::now() < deadline, "`{words}` never shows what is awaited");
-            std::thread::sleep(LOOK_AGAIN);
-        }
+            answer.ok().filter(&has_happened)
+        })
     }
 
     /// Waits until each shard has its replicas and the owner that the map names, and no slot moves.
@@ -345,7 +342,7 @@ impl Site {
                 );
             }
             self.repeated.set(self.repeated.get() + lost.len() as u64);
-            std::thread::sleep(LOOK_AGAIN);
+            std::thread::sleep(Duration::from_millis(LOOK_AGAIN_MS));
             let again = Vec::from_iter(lost.iter().map(|at| all[*at]));
             for (at, outcome) in lost.iter().zip(self.switch.send(node, &again, self.size.timeout))
             {

@@ -1,7 +1,6 @@
 //! What a cluster has accepted, its nodes serve, also after a restart. Settings that they cannot
 //! use keep no node from starting.
 
-use super::watch::until;
 use crate::backup::restore;
 use crate::process::{Node, form, join, ready, start};
 use crate::sender::Sender;
@@ -10,6 +9,7 @@ use nearstate_placement::Side;
 use nearstate_placement::messages::backup_file::{BackupReader, BackupWriter};
 use nearstate_store::Endpoint;
 use nearstate_store::splitmix::mix;
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use std::fs::File;
 use std::path::Path;
@@ -79,7 +79,7 @@ fn until_served(node: &Node, items: &[Item], clients: &mut impl Iterator<Item = 
             let inside = sender.pass(Side::Outside, client, item.external)?.destination;
             Ok::<_, DropReason>([inside, sender.pass(Side::Inside, inside, client)?.source])
         };
-        until(talk, |ends| *ends == Ok([item.inside, item.external])).unwrap();
+        WAIT.until_answer(talk, |ends| *ends == Ok([item.inside, item.external])).unwrap();
     }
 }
 
@@ -141,11 +141,11 @@ fn a_node_with_unusable_settings_starts_says_so_and_takes_the_correction() {
     node.end_by(Signal::KILL);
     let node = start(directory, "n1.toml", &config);
     let problems = || node.json("status --strict").1["problems"].to_string();
-    until(problems, |said| said.contains("cannot use the newest settings"));
+    WAIT.until_answer(problems, |said| said.contains("cannot use the newest settings"));
     assert_eq!(Sender::new(&node).send(HOST), Err(DropReason::OtherCluster));
     assert!(apply(&node, directory, &document(&[])));
     assert_eq!(Sender::new(&node).external_of(HOST), external);
-    until(problems, |said| !said.contains("settings"));
+    WAIT.until_answer(problems, |said| !said.contains("settings"));
 }
 
 #[test]

@@ -12,6 +12,7 @@ use nearstate_control::{
 use nearstate_nf_node::packet::PacketBuilder;
 use nearstate_placement::limits::SCAN_ENTRIES_MAX;
 use nearstate_store::{Endpoint, ShardId, TenantId};
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -58,13 +59,8 @@ impl Server {
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            match self.run(&operation) {
-                Ok(report) if is_wanted(&report) => return report,
-                other => assert!(Instant::now() < deadline, "{other:#?}"),
-            }
-        }
+        WAIT.until_answer(|| self.run(&operation), |report| report.as_ref().is_ok_and(&is_wanted))
+            .unwrap()
     }
 }
 

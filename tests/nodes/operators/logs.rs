@@ -1,12 +1,12 @@
 //! What operators read in the logs of nodes: names of nodes, and no debug text of Rust.
 
-use crate::process::{Node, TIMEOUT, command, form, join, ready};
+use crate::process::{Node, command, form, join, ready};
 use nearstate_placement::MemberState;
 use nearstate_store::Epoch;
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use std::fs::{self, File};
 use std::path::Path;
-use std::time::Instant;
 
 /// Starts a node that writes its usual log, and the debug lines of this project, to `NAME.log`.
 fn start_logging(directory: &Path, name: &str, config: &str) -> Node {
@@ -19,15 +19,12 @@ fn start_logging(directory: &Path, name: &str, config: &str) -> Node {
 
 /// Waits until each of these nodes knows all of them as the voters of every shard.
 fn wait_for_voters(nodes: [&Node; 3]) {
-    let deadline = Instant::now() + TIMEOUT;
     let all_vote = |node: &&Node| {
         let shards = node.status().expect("it answers").shards;
         let votes = |voter: &&Node| shards.iter().all(|shard| shard.voters.contains(&voter.id));
         shards.iter().all(|shard| !shard.changing) && nodes.iter().all(votes)
     };
-    while !nodes.iter().all(all_vote) {
-        assert!(Instant::now() < deadline, "not all nodes vote");
-    }
+    WAIT.until("not all nodes vote", || nodes.iter().all(all_vote));
 }
 
 /// Whether a line has debug text: `Name(..)`, `Name { .. }`, a list, or a variant as a value.

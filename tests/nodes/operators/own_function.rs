@@ -1,16 +1,16 @@
 //! Runs the program of `examples/port_knocking.rs` on three nodes, and kills one between knocks.
 
-use crate::process::{CLUSTER, Node, TIMEOUT, command_of, ready};
+use crate::process::{CLUSTER, Node, command_of, ready};
 use crate::sender::Sender;
 use crate::settings::wait_for_replicas;
 use nearstate_nf_node::DropReason;
 use nearstate_placement::Side;
 use nearstate_store::{Endpoint, Epoch};
 use nearstate_test_rig::node_file::{self, NodeFile};
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use std::path::Path;
 use std::process::Command;
-use std::time::Instant;
 
 const CHAIN: &str = r#"
     [chain]
@@ -30,14 +30,11 @@ fn start(program: &Path, directory: &Path, name: &str, start: &str) -> Node {
 /// Sends a packet until the gate decides on it. Returns whether it has passed.
 fn passes(sender: &mut Sender, host: u8, port: u16) -> bool {
     let from = Endpoint::v4([192, 0, 2, host], 4000);
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match sender.pass(Side::Outside, from, Endpoint::v4([10, 0, 0, 1], port)) {
-            Ok(_) => return true,
-            Err(DropReason::RuleDenied) => return false,
-            Err(why) => assert!(Instant::now() < deadline, "{why}"),
-        }
-    }
+    WAIT.until_ok(|| match sender.pass(Side::Outside, from, Endpoint::v4([10, 0, 0, 1], port)) {
+        Ok(_) => Ok(true),
+        Err(DropReason::RuleDenied) => Ok(false),
+        Err(why) => Err(why),
+    })
 }
 
 #[test]

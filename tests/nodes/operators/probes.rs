@@ -1,8 +1,8 @@
 //! `/livez`, `/readyz` and `nearstate ready`, while a cluster forms and loses its majority.
 
 use crate::process::{PROGRAM, Starting, closed_address, command, form, own_address, start};
-use nearstate_test_rig::enclosure::eventually;
 use nearstate_test_rig::stall::StalledPipe;
+use nearstate_test_rig::wait::eventually;
 use serde_json::Value;
 use std::net::TcpStream;
 use std::path::Path;

@@ -1,11 +1,11 @@
 //! Runs the commands of the systemd unit with a real node.
 
-use crate::process::{Node, PROGRAM, TIMEOUT, closed_address, form, ready};
+use crate::process::{Node, PROGRAM, closed_address, form, ready};
 use nearstate_store::ClusterKey;
 use nearstate_test_needs::programs;
+use nearstate_test_rig::wait::WAIT;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::time::Instant;
 
 const UNIT: &str = include_str!("../../../packaging/nearstate.service");
 
@@ -55,8 +55,5 @@ fn a_reload_of_the_service_fails_with_a_wrong_file_and_applies_a_replaced_key() 
     std::fs::write(&path, &config).unwrap();
     std::fs::remove_file(&key).unwrap();
     ClusterKey::create(&key).unwrap();
-    let deadline = Instant::now() + TIMEOUT;
-    while let Err(output) = reload(&node, &path) {
-        assert!(Instant::now() < deadline, "{output:?}");
-    }
+    WAIT.until_ok(|| reload(&node, &path).map_err(|output| format!("{output:?}")));
 }

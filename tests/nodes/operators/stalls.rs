@@ -2,7 +2,7 @@
 //! and returns, and no flow is lost.
 
 use super::records::change;
-use super::watch::{client_of, lines, until};
+use super::watch::{client_of, lines};
 use crate::process::{Node, command, form, join, ready, start};
 use crate::sender::Sender;
 use nearstate_placement::planning::stalls;
@@ -11,6 +11,7 @@ use nearstate_placement::{Map, MemberState, SteeringTable};
 use nearstate_store::{Endpoint, Epoch, NodeId, SlotId};
 use nearstate_test_rig::node_file;
 use nearstate_test_rig::stall::StalledPipe;
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -41,7 +42,8 @@ fn open_flows(node: &Node) -> Vec<Flow> {
         external: end(&flow["external"]),
         slot: SlotId(flow["slot"].as_u64().unwrap() as u16),
     };
-    let listed = until(|| lines(node, "flows --once"), |all| all.len() == usize::from(HOSTS));
+    let listed =
+        WAIT.until_answer(|| lines(node, "flows --once"), |all| all.len() == usize::from(HOSTS));
     listed.iter().map(flow).collect()
 }
 
@@ -98,20 +100,20 @@ fn traffic_leaves_a_node_with_a_stalled_pipe_and_returns_without_the_loss_of_a_f
     let says_so = |status: &Output| {
         String::from_utf8_lossy(&status.stdout).contains("has stalled, so traffic is steered away")
     };
-    let status = until(|| victim.run("status"), says_so);
+    let status = WAIT.until_answer(|| victim.run("status"), says_so);
     assert_eq!(status.status.code(), Some(1));
     let load = || {
         let report = lines(victim, &format!("top --once node={}", victim.name)).pop();
         report.map(|report| report["load"]["nodes"][0].clone()).unwrap_or_default()
     };
-    until(load, |load| load["is_stalled"] == true && load["suspicions"] != 0);
+    WAIT.until_answer(load, |load| load["is_stalled"] == true && load["suspicions"] != 0);
 
     drop(stall);
     let map = victim.map_with(map.epoch, is_even);
     assert!(targets(&map, &flows).contains(&victim.id));
     steer(&map, &nodes, &flows);
     let is_counted = |load: &Value| load["wrong_suspicions"] == load["suspicions"];
-    until(load, |load| load["is_stalled"] == false && is_counted(load));
+    WAIT.until_answer(load, |load| load["is_stalled"] == false && is_counted(load));
     assert_eq!(victim.replicas_agree(3), u64::from(HOSTS), "no flow has got a second port");
 }
 
@@ -133,14 +135,14 @@ fn a_stalled_node_waits_for_room_in_the_records_and_ends_on_a_signal() {
     }
     let warnings = || read_to_string(&log).unwrap().matches("cannot report the stall").count();
     let _stall = StalledPipe::of(&node.child).unwrap();
-    until(warnings, |count| *count > 0);
+    WAIT.until_answer(warnings, |count| *count > 0);
     write(RecordChange::new().delete("none")).unwrap();
     write(RecordChange::new().delete("0")).unwrap();
     let listed = || stalls::listed(&runtime.block_on(client_of(&node).records()).unwrap());
-    until(listed, |listed| *listed == [node.id]);
+    WAIT.until_answer(listed, |listed| *listed == [node.id]);
     assert_eq!(warnings(), 1);
 
     node.signal(Signal::TERM);
-    let ended = until(|| node.child.try_wait().unwrap(), Option::is_some);
+    let ended = WAIT.until_answer(|| node.child.try_wait().unwrap(), Option::is_some);
     assert!(ended.unwrap().success());
 }

@@ -2,12 +2,12 @@
 //! the local node.
 
 use super::client::cluster;
-use crate::process::{CLUSTER, Node, PROGRAM, TIMEOUT, closed_address, form, start};
+use crate::process::{CLUSTER, Node, PROGRAM, closed_address, form, start};
 use nearstate_store::ClusterKey;
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use std::path::Path;
 use std::process::Command;
-use std::time::Instant;
 
 /// The exit code and the output of a command.
 #[derive(Debug)]
@@ -40,14 +40,14 @@ fn run(words: &str, variables: &[(&str, &str)]) -> Ran {
 /// owner for a moment, which is no error but exit code 1: then the command runs again.
 #[track_caller]
 fn succeeds(words: &str, variables: &[(&str, &str)]) -> String {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
+    WAIT.until_ok(|| {
         let ran = run(words, variables);
         if ran.code == Some(0) {
-            return ran.out;
+            return Ok(ran.out);
         }
-        assert!(!ran.errors.contains("error:") && Instant::now() < deadline, "{words}: {ran:?}");
-    }
+        assert!(!ran.errors.contains("error:"), "{words}: {ran:?}");
+        Err(format!("{words}: {ran:?}"))
+    })
 }
 
 /// Starts n1 with the key file `cluster.key`.

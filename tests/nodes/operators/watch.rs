@@ -1,15 +1,14 @@
 //! Watches the flows, drops and load of real nodes, with the command and with the client.
 
 use crate::outputs::request;
-use crate::process::{CLUSTER, Node, TIMEOUT, form, own_address, start};
+use crate::process::{CLUSTER, Node, form, own_address, start};
 use crate::sender::Sender;
 use nearstate_control::{ClusterClient, Filter, FlowCursor, MappingFilter, Target};
 use nearstate_store::Endpoint;
+use nearstate_test_rig::wait::WAIT;
 use serde_json::Value;
-use std::fmt::Debug;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
-use std::time::Instant;
 use tokio::task::JoinSet;
 
 const STRANGER: Endpoint = Endpoint::v4([203, 0, 113, 9], 53);
@@ -20,18 +19,6 @@ pub(super) fn lines(node: &Node, words: &str) -> Vec<Value> {
     let output = node.run(&format!("watch {words} --json"));
     assert_ne!(output.status.code(), Some(2), "{}", String::from_utf8_lossy(&output.stderr));
     output.stdout.lines().map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect()
-}
-
-/// Repeats a question until its answer meets a condition.
-pub(super) fn until<T: Debug>(mut ask: impl FnMut() -> T, is_wanted: impl Fn(&T) -> bool) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let answer = ask();
-        if is_wanted(&answer) {
-            return answer;
-        }
-        assert!(Instant::now() < deadline, "{answer:#?}");
-    }
 }
 
 pub(super) fn client_of(node: &Node) -> ClusterClient {
@@ -49,7 +36,10 @@ fn flows_are_listed_by_filter_and_page_and_each_new_one_is_printed_once() {
     let mut sender = Sender::new(&node);
     let externals: Vec<_> = (1..=20).map(|host| sender.external_of(inside(host))).collect();
     let listed = |filter: &str, count| {
-        until(|| lines(&node, &format!("flows --once {filter}")), |all| all.len() == count)
+        WAIT.until_answer(
+            || lines(&node, &format!("flows --once {filter}")),
+            |all| all.len() == count,
+        )
     };
     listed("UDP not 10.0.0.0/29 src!=10.0.0.20", 12);
     listed("node!=n1", 0);
@@ -70,7 +60,9 @@ fn flows_are_listed_by_filter_and_page_and_each_new_one_is_printed_once() {
         sources.sort_unstable();
         sources
     };
-    until(read_pages, |sources| sources.iter().copied().eq((1..=20).map(|it| inside(it).ip())));
+    WAIT.until_answer(read_pages, |sources| {
+        sources.iter().copied().eq((1..=20).map(|it| inside(it).ip()))
+    });
 
     let cut_short = node.run("watch top --once --for 0s");
     assert_eq!(cut_short.status.code(), Some(1), "{cut_short:?}");
@@ -94,7 +86,8 @@ fn drops_are_shown_with_their_reasons_and_the_load_with_its_rates() {
     let mut sender = Sender::new(&node);
     sender.external_of(inside(1));
     sender.be_refused(STRANGER, UNMAPPED);
-    let drops = until(|| lines(&node, "drops --once side=outside"), |all| !all.is_empty());
+    let drops =
+        WAIT.until_answer(|| lines(&node, "drops --once side=outside"), |all| !all.is_empty());
     assert_eq!([&drops[0]["reason"], &drops[0]["source"]], ["no-mapping", "203.0.113.9:53"]);
     assert!(lines(&node, "drops --once side=outside not no-mapping").is_empty());
     let later = node.run("watch drops --for 300ms --interval 100ms");
@@ -106,7 +99,7 @@ fn drops_are_shown_with_their_reasons_and_the_load_with_its_rates() {
         sender.be_refused(STRANGER, UNMAPPED);
         lines(&node, "top --once").remove(0)
     };
-    let report = until(top, |report| {
+    let report = WAIT.until_answer(top, |report| {
         let load = &report["load"]["nodes"][0];
         let rates =
             [&load["busy_share"], &load["packets_per_s"], &load["drop_rates"]["no-mapping"]];
@@ -144,11 +137,11 @@ fn pages_of_mappings_wait_for_their_turn_like_other_lists() {
         let (all, start) = (MappingFilter::default(), FlowCursor::default());
         async move { client.nat_mapping_page(all, start, 10).await }
     };
-    until(|| runtime.block_on(page()).unwrap(), |page| page.mappings.len() == 1);
+    WAIT.until_answer(|| runtime.block_on(page()).unwrap(), |page| page.mappings.len() == 1);
     let refused = || {
         runtime
             .block_on(async { (0..24).map(|_| page()).collect::<JoinSet<_>>().join_all().await });
         node.json("status").1["nodes"][0]["counters"]["scans_refused"].as_u64()
     };
-    until(refused, |count| *count > Some(0));
+    WAIT.until_answer(refused, |count| *count > Some(0));
 }

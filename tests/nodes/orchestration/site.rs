@@ -1,13 +1,13 @@
 //! A policy in a temporary directory, its orchestrators, and its nodes.
 
-use crate::process::{CLUSTER, PROGRAM, TIMEOUT, own_address};
+use crate::process::{CLUSTER, PROGRAM, own_address};
 use crate::sender::Sender;
 use nearstate_control::{ClusterClient, ClusterStatus};
 use nearstate_orchestrator::FleetPolicy;
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
 
 pub(super) const NAT: &str = r#"
     chain.functions = ["firewall", "nat"]
@@ -16,15 +16,9 @@ pub(super) const NAT: &str = r#"
     "#;
 
 /// Repeats a look at something that announces no changes, until it finds a value.
-pub(super) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "never seen: {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+#[track_caller]
+pub(super) fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
+    WAIT.every_ms(100).until_some(what, look)
 }
 
 /// The hosts a, b and c on one address. Their nodes end with the test.

@@ -1,7 +1,7 @@
 //! Spreads replicas over domains, and drains nodes.
 
 use super::traffic::Traffic;
-use super::{member, printed, shards_with, start_with, status_with};
+use super::{member, printed, shards_with, start_with};
 use crate::process::Node;
 use crate::settings::refusal;
 use rustix::process::Signal;
@@ -29,7 +29,7 @@ fn replicas_are_spread_over_domains_and_a_drain_outlives_its_node() {
     for (name, domain) in [("n1", "a"), ("n2", "a"), ("n3", "b")] {
         nodes.push(start(&nodes, name, domain));
     }
-    let status = status_with(&nodes[0], |status| warnings(status).len() == 1);
+    let status = nodes[0].whole_status_with(|status| warnings(status).len() == 1);
     let words = "The domain a holds a majority of the replicas of shard-0, shard-1, shard-2";
     assert!(warnings(&status)[0].starts_with(words), "{status:#}");
     assert!(status_text(&nodes[0]).contains("The domain a holds a majority"));
@@ -37,7 +37,7 @@ fn replicas_are_spread_over_domains_and_a_drain_outlives_its_node() {
     assert!(preview.contains("n3 keeps its replicas of shard-0, shard-1, shard-2"), "{preview}");
 
     nodes.push(start(&nodes, "n4", "c"));
-    status_with(&nodes[0], |status| {
+    nodes[0].whole_status_with(|status| {
         let is_spread = shards_with(status, "n4", &ANY_ROLE).len() == 3;
         is_spread && warnings(status).is_empty() && member(status, "n3")["drained"] == false
     });
@@ -46,17 +46,17 @@ fn replicas_are_spread_over_domains_and_a_drain_outlives_its_node() {
     assert!(drained.contains("shard-1: a replica moves from n3 to "), "{drained}");
     assert!(drained.contains("warning: The domain a holds a majority"), "{drained}");
     let has_nothing = |status: &Value| shards_with(status, "n3", &ANY_ROLE).is_empty();
-    status_with(&nodes[0], has_nothing);
+    nodes[0].whole_status_with(has_nothing);
     assert!(!traffic.send_round(&nodes).contains_key(&nodes[2].id), "it gets no packets");
 
     nodes.remove(2).end_by(Signal::TERM);
     nodes.push(start(&nodes, "n3", "b2"));
-    let status = status_with(&nodes[3], |status| member(status, "n3")["domain"] == "b2");
+    let status = nodes[3].whole_status_with(|status| member(status, "n3")["domain"] == "b2");
     assert!(member(&status, "n3")["drained"] == true && has_nothing(&status), "{status:#}");
     assert!(status_text(&nodes[0]).contains("alive, drained"));
     traffic.during(&nodes, || {
         assert_eq!(printed(&nodes[0], "undrain n3"), "n3 takes work again\n");
-        status_with(&nodes[0], |status| warnings(status).is_empty());
+        nodes[0].whole_status_with(|status| warnings(status).is_empty());
     });
 }
 

@@ -4,10 +4,9 @@ mod drain;
 mod rebalance;
 mod traffic;
 
-use crate::process::{Node, TIMEOUT, form, join, start};
+use crate::process::{Node, form, join, start};
 use serde_json::Value;
 use std::path::Path;
-use std::time::Instant;
 
 /// Starts a node with further keys. `n1` forms a cluster of this many shards, and others join.
 fn start_with(directory: &Path, nodes: &[Node], name: &str, shards: u16, keys: &str) -> Node {
@@ -20,19 +19,6 @@ fn start_with(directory: &Path, nodes: &[Node], name: &str, shards: u16, keys: &
         &format!("{name}.toml"),
         &config.replacen("[chain]", &format!("{keys}\n[chain]"), 1),
     )
-}
-
-/// Waits for a status in which all shards have their replicas and that meets a condition.
-fn status_with(node: &Node, is_wanted: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let (is_healthy, status) = node.json("status");
-        let is_whole = status["shards_short_of_replicas"].as_array().unwrap().is_empty();
-        if is_healthy && is_whole && is_wanted(&status) {
-            return status;
-        }
-        assert!(Instant::now() < deadline, "{status:#}");
-    }
 }
 
 /// The live member of this name in a status.

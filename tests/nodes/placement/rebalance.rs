@@ -1,7 +1,7 @@
 //! Rebalances uneven traffic, and gives work to a new node.
 
 use super::traffic::Traffic;
-use super::{printed, shards_with, start_with, status_with};
+use super::{printed, shards_with, start_with};
 use crate::process::Node;
 use nearstate_store::Epoch;
 use rustix::process::Signal;
@@ -14,7 +14,7 @@ fn cluster(directory: &Path, shards: u16, keys: &str) -> Vec<Node> {
     for number in 1..=3 {
         nodes.push(start_with(directory, &nodes, &format!("n{number}"), shards, keys));
     }
-    status_with(&nodes[0], |status| {
+    nodes[0].whole_status_with(|status| {
         let owns = |node: &&Node| shards_with(status, &node.name, &["owner"]).last() > Some(&0);
         nodes.iter().filter(owns).count() == usize::from(shards)
     });
@@ -124,7 +124,7 @@ fn durable_nodes_with_spare_tables_return_before_and_after_a_shard_is_added() {
         let mut old = nodes.remove(0);
         old.end_by(Signal::TERM);
         nodes.push(start_with(directory, nodes, &old.name, 0, KEYS));
-        status_with(&nodes[0], |_| true);
+        nodes[0].whole_status_with(|_| true);
     };
     let mut nodes = cluster(directory, 2, KEYS);
     let traffic = Traffic::open(&nodes[0]);

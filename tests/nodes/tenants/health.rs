@@ -6,6 +6,7 @@ use crate::process::TIMEOUT;
 use nearstate_nf_node::packet::PacketBuilder;
 use nearstate_placement::Side::{Inside, Outside};
 use nearstate_store::Endpoint;
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
 use std::sync::mpsc;
@@ -109,10 +110,9 @@ fn verdicts_on_equal_backends_stay_with_their_tenants_through_a_kill() {
         backends.dead[1].store(1, SeqCst);
         until_health("t1", ["down", "up"]);
         until(&nodes[1], "status", |said| said.to_string().contains("`--tenant` for t1."));
-        let began = Instant::now();
-        while !ports().all(|port| backend_of(1, port) == 2) {
-            assert!(began.elapsed() < TIMEOUT, "cached flows stay at the dead backend");
-        }
+        WAIT.until("cached flows stay at the dead backend", || {
+            ports().all(|port| backend_of(1, port) == 2)
+        });
         assert_eq!(Vec::from_iter(ports().map(|port| backend_of(2, port))), first[1]);
 
         nodes[0].signal(Signal::KILL);

@@ -9,26 +9,22 @@ pub(crate) mod rig;
 mod undo;
 
 use crate::backup::restore;
-use crate::process::{Node, TIMEOUT, command, own_address, ready};
+use crate::process::{Node, command, own_address, ready};
 use nearstate_nf_node::DropReason;
 use nearstate_placement::Side::{Inside, Outside};
 use nearstate_store::Endpoint;
+use nearstate_test_rig::wait::WAIT;
 use rig::{HOST, PACKET_BYTES, SERVER, Wire, apply, cluster, config, tenant, try_apply};
 use rustix::process::Signal;
 use serde_json::Value;
-use std::time::Instant;
 
 /// Waits until a command prints what the test expects.
 fn until(node: &Node, words: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
+    WAIT.until_ok(|| {
         let output = node.run(&format!("{words} --json"));
         let said = serde_json::from_slice(&output.stdout).unwrap_or_default();
-        if is_wanted(&said) {
-            return said;
-        }
-        assert!(Instant::now() < deadline, "{words}: {said:#} {output:?}");
-    }
+        if is_wanted(&said) { Ok(said) } else { Err(format!("{words}: {said:#} {output:?}")) }
+    })
 }
 
 /// Waits for the usage of a tenant with one flow, and so many packets in each direction.

@@ -7,6 +7,7 @@ use nearstate_nf_node::port::shm::{ShmEvent, ShmPeer};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::Endpoint;
 use nearstate_test_rig::node_file::{self, NodeFile};
+use nearstate_test_rig::wait::WAIT;
 use std::path::Path;
 use std::process::Output;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -167,16 +168,12 @@ impl Wire {
 
     /// Does [`Self::pass`] until the packet leaves. A shard without an owner drops it.
     pub(crate) fn deliver(&mut self, side: Side, vlan: u16, from: Endpoint, to: Endpoint) -> Left {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            match self.pass(side, vlan, from, to) {
-                Ok(left) => return left,
-                Err(why) => {
-                    let is_final = [DropReason::RuleDenied, DropReason::OtherVlan].contains(&why);
-                    assert!(!is_final && Instant::now() < deadline, "VLAN {vlan}, {from}: {why:?}");
-                }
+        WAIT.until_ok(|| match self.pass(side, vlan, from, to) {
+            Err(why @ (DropReason::RuleDenied | DropReason::OtherVlan)) => {
+                panic!("VLAN {vlan}, {from}: {why:?}")
             }
-        }
+            outcome => outcome.map_err(|why| format!("VLAN {vlan}, {from}: {why:?}")),
+        })
     }
 
     /// Sends a packet of [`HOST`] and its answer. Returns the external endpoint.

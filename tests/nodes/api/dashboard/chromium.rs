@@ -1,6 +1,6 @@
 //! Drives a headless Chromium by its DevTools protocol: JSON over two pipes, each ended by a zero.
 
-use super::demo::until;
+use nearstate_test_rig::wait::WAIT;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -79,9 +79,11 @@ impl Chromium {
     /// Waits until an expression is true in a page that has loaded.
     #[track_caller]
     pub(super) fn wait_for(&mut self, script: &str) {
-        until(|| match self.value(&format!("document.readyState == 'complete' && {script}")) {
-            Value::Bool(true) => Ok(()),
-            _ => Err(format!("not {script}: {}", self.value("document.body.innerText"))),
+        WAIT.every_ms(200).until_ok(|| {
+            match self.value(&format!("document.readyState == 'complete' && {script}")) {
+                Value::Bool(true) => Ok(()),
+                _ => Err(format!("not {script}: {}", self.value("document.body.innerText"))),
+            }
         });
     }
 

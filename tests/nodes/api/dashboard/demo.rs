@@ -1,11 +1,11 @@
 //! Runs `nearstate demo --watch`, and sends requests to its dashboard.
 
 use crate::api::http::{Client, Response};
-use crate::process::{PROGRAM, TIMEOUT};
+use crate::process::PROGRAM;
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Lines, Read};
 use std::process::{Child, ChildStdout, Command, Stdio};
-use std::time::{Duration, Instant};
 
 /// The address of each page that needs no input.
 pub(super) const PAGES: [&str; 20] = [
@@ -32,19 +32,6 @@ pub(super) const PAGES: [&str; 20] = [
 ];
 /// A note that would do harm as markup.
 pub(super) const NOTE: &str = "</p><img src=x onerror=\"document.title=1\"> 'a' & b";
-
-/// Repeats a check until it passes. Its error says what it has seen instead.
-#[track_caller]
-pub(super) fn until<T>(mut check: impl FnMut() -> Result<T, String>) -> T {
-    let began = Instant::now();
-    loop {
-        match check() {
-            Ok(value) => return value,
-            Err(seen) => assert!(began.elapsed() < TIMEOUT, "{seen}"),
-        }
-        std::thread::sleep(Duration::from_millis(200));
-    }
-}
 
 /// The first process id in the demo's output.
 pub(super) fn pid_in(output: &str) -> i32 {
@@ -178,7 +165,7 @@ impl Visitor {
     /// Waits until a page has these words.
     #[track_caller]
     pub(super) fn sees(&self, path: &str, words: &str) -> Answer {
-        until(|| match self.get(path) {
+        WAIT.every_ms(200).until_ok(|| match self.get(path) {
             answer if answer.html.contains(words) => Ok(answer),
             answer => Err(format!("{path} lacks {words:?}: {}", answer.html)),
         })

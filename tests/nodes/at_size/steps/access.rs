@@ -5,7 +5,7 @@ use super::tenants::of_large;
 use crate::at_size::answers::{assert_part, assert_same, column, list, number, text, texts};
 use crate::at_size::items::{self, LARGE};
 use crate::at_size::site::{KEY_FILE, Site};
-use nearstate_test_rig::enclosure::eventually;
+use nearstate_test_rig::wait::eventually;
 use serde_json::json;
 use std::time::Instant;
 
