@@ -4,10 +4,13 @@
 //! its own, which answers with [`child`]. [`node_file`] configures the program `nearstate node`.
 //! An [`enclosure`] holds servers that change their host, such as [`docker`].
 //! [`stall`] stops the packet thread of a node. [`wait`] repeats a look until it succeeds.
+//! [`command`] runs a program to its end, and [`guards`] end what a failed test has started.
 
 pub mod child;
+pub mod command;
 pub mod docker;
 pub mod enclosure;
+pub mod guards;
 pub mod node_file;
 pub mod process;
 pub mod stall;

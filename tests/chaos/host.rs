@@ -6,10 +6,11 @@
 //! Without the permission for namespaces, the faults of disks and clocks are left out.
 
 use nearstate_test_rig::Failure;
+use nearstate_test_rig::guards::KillOnDrop;
 use std::fs::OpenOptions;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 /// Bytes of a disk: far more than logs and snapshots take.
 const DISK_BYTES: u64 = 48 << 20;
@@ -17,7 +18,7 @@ const DISK_BYTES: u64 = 48 << 20;
 const BALLAST: &str = "ballast";
 
 /// A process that keeps a namespace until this is dropped.
-struct Keeper(Child);
+struct Keeper(KillOnDrop);
 
 impl Keeper {
     /// Starts the process. Returns `None` without the permission for namespaces.
@@ -30,7 +31,7 @@ impl Keeper {
             .stderr(Stdio::null())
             .spawn();
         let mut keeper = match child {
-            Ok(child) => Self(child),
+            Ok(child) => Self(KillOnDrop(child)),
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error.into()),
         };
@@ -43,14 +44,6 @@ impl Keeper {
     /// Directory of the process in /proc.
     fn facts(&self) -> PathBuf {
         format!("/proc/{}", self.0.id()).into()
-    }
-}
-
-impl Drop for Keeper {
-    fn drop(&mut self) {
-        // It may be gone already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

@@ -297,7 +297,7 @@ fn a_flapping_session(cluster: &mut Cluster) {
     std::fs::write(cluster.rig.directory.path().join("bird.conf"), BIRD).unwrap();
     cluster.rig.run(SERVER, "ip route add 192.0.2.11 dev n1");
     let bird = cluster.rig.command(SERVER, "bird -f -c bird.conf -s bird.ctl").spawn().unwrap();
-    cluster.nodes.push(Running { child: bird, line: "bird".to_owned() });
+    cluster.nodes.push(Running { child: bird.into(), line: "bird".to_owned() });
     cluster.reload(|config| config + PEER);
     for sessions in 1..=5 {
         let series = "nearstate_bgp_peer_events_total{event='sessions-established'}";

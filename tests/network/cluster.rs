@@ -230,7 +230,7 @@ fn a_founder_waits_for_a_silent_address_of_a_name_for_all_nodes() {
     let mut command = rig.command(NODES, "unshare --mount sh script");
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
     let output = BufReader::new(child.stdout.take().unwrap());
-    let _node = Running { child, line: String::new() };
+    let _node = Running { child: child.into(), line: String::new() };
     let mut lines = output.lines().map(Result::unwrap);
     let first = lines.find(|line| line.starts_with("ready ") || line.contains("127.0.0.2:7001"));
     assert!(first.as_ref().is_some_and(|line| !line.starts_with("ready ")), "{first:?}");

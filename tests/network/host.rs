@@ -60,7 +60,7 @@ fn the_host_forwards_nothing_past_the_node_and_still_serves_its_own_addresses() 
     let waiting = founder.replace(&node_file::form(1), &node_file::join("127.0.0.1:7002"));
     std::fs::write(&file, waiting).unwrap();
     let child = rig.command(NODES, &command).spawn().unwrap();
-    let joining = Running { child, line: String::new() };
+    let joining = Running { child: child.into(), line: String::new() };
     until_blocked();
     drop(joining);
     std::fs::write(&file, founder).unwrap();

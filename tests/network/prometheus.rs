@@ -45,7 +45,7 @@ impl<'a> Prometheus<'a> {
              --web.listen-address={ADDRESS}"
         );
         let child = rig.command(NODES, &words).stdout(Stdio::null()).spawn().unwrap();
-        Self { rig, _process: Running { child, line: words } }
+        Self { rig, _process: Running { child: child.into(), line: words } }
     }
 
     /// Calls the HTTP API, and returns the data. Null while Prometheus starts.

@@ -1,6 +1,8 @@
 //! Namespaces, links and programs of one test. They are removed when the test ends, also after a
 //! failure. The next test removes the remains of a killed one.
 
+use nearstate_test_rig::command::ip;
+use nearstate_test_rig::guards::KillOnDrop;
 use nearstate_test_rig::node_file::{self, NodeFile};
 use nearstate_test_rig::wait::Wait;
 use rustix::event::{PollFd, PollFlags, poll};
@@ -101,7 +103,7 @@ impl Rig {
         let directory = tempfile::tempdir().unwrap();
         let rig = Self { prefix, remote: "read", pipes: 1, timing: LONG_LEASES, directory };
         for host in [CLIENT, SERVER, NODES] {
-            expect(Command::new("ip").args(["netns", "add", &rig.name(host)]));
+            rig.add_host(host);
             rig.run(host, "ip link set lo up");
             // Replies may arrive over another link.
             rig.run(host, "sysctl -qw net.ipv4.conf.all.rp_filter=0");
@@ -119,7 +121,7 @@ impl Rig {
                     "link add n{node} netns {there} {queues} type veth peer name {side}{node} \
                      netns {here} {queues}"
                 );
-                expect(Command::new("ip").args(cable.split(' ')));
+                ip(&cable);
                 rig.run(host, &format!("ip addr add {v4} dev n{node} noprefixroute"));
                 rig.run(host, &format!("ip addr add {v6} dev n{node} nodad noprefixroute"));
                 rig.run(host, &format!("ip link set n{node} up"));
@@ -165,6 +167,11 @@ impl Rig {
         }
     }
 
+    /// Creates the namespace of a host, without links. The rig removes it with all others.
+    pub(crate) fn add_host(&self, host: &str) {
+        ip(&format!("netns add {}", self.name(host)));
+    }
+
     /// The name of a host's namespace.
     pub(crate) fn name(&self, host: &str) -> String {
         format!("{}{host}", self.prefix)
@@ -191,7 +198,10 @@ impl Rig {
 
     /// Runs a command that must succeed, and returns its output.
     pub(crate) fn run(&self, host: &str, words: &str) -> String {
-        expect(&mut self.command(host, words))
+        let mut command = self.command(host, words);
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{command:?}: {}", said(&output));
+        said(&output)
     }
 
     /// Runs a command. Returns whether it succeeded, and its output.
@@ -255,7 +265,7 @@ impl Rig {
 
 /// A running program. Dropping this kills it.
 pub(crate) struct Running {
-    pub(crate) child: Child,
+    pub(crate) child: KillOnDrop,
     /// First line of its output.
     pub(crate) line: String,
 }
@@ -271,7 +281,7 @@ impl Running {
         let mut output = BufReader::new(child.stdout.take().unwrap());
         output.read_line(&mut line).unwrap();
         assert!(!line.is_empty(), "it says nothing: {words}");
-        (Self { child, line }, output)
+        (Self { child: KillOnDrop(child), line }, output)
     }
 
     /// Waits up to a minute until the program ends, and returns whether it succeeded.
@@ -283,19 +293,6 @@ impl Running {
         assert!(ended == 1, "it goes on for a minute: {}", self.line);
         self.child.wait().unwrap().success()
     }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn expect(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", said(&output));
-    said(&output)
 }
 
 fn said(output: &Output) -> String {

@@ -136,7 +136,7 @@ fn addresses_are_added_more_often_than_there_are_rows() {
     let node = start(scratch.path(), "n1.toml", &format!("tables = 4\n{}", form(scratch.path())));
     let mut sender = Sender::new(&node);
     let mut flows = vec![(host(1), sender.external_of(host(1)))];
-    let shown = String::from_utf8(node.run("config show").stdout).unwrap();
+    let shown = node.printed("config show");
     let (_, document) = shown.split_once('\n').unwrap();
     for last in 1..=66 {
         let more = format!("{OLD}\", \"203.0.113.1-203.0.113.{last}");
@@ -202,11 +202,10 @@ fn a_change_of_addresses_names_the_member_that_it_waits_for() {
     first.map_with(Epoch(0), |map| {
         map.shards.iter().all(|shard| shard.owner.is_some_and(|(owner, _)| owner != third.id))
     });
-    let printed = |words: &str| String::from_utf8(first.run(words).stdout).unwrap();
     edit(&first, &file, OLD, NEW);
-    let applied = printed(&format!("config apply {}", file.display()));
+    let applied = first.printed(&format!("config apply {}", file.display()));
     assert!(applied.contains("external addresses waits for n3"), "{applied}");
-    let pools = printed("nat pools --interval 0");
+    let pools = first.printed("nat pools --interval 0");
     for part in [
         "addresses: 203.0.113.8-203.0.113.11; closing: 198.19.0.0-198.19.0.15\n",
         "closing: 16 addresses; the shards have not counted",
@@ -222,10 +221,10 @@ fn a_change_of_addresses_names_the_member_that_it_waits_for() {
     let has_pools = |node: &Value| node["counters"]["pools_version"] == version;
     first.json_with("status", |status| status["nodes"].as_array().unwrap().iter().all(has_pools));
     third.end_by(Signal::KILL);
-    assert!(!printed("nat pools --interval 0").contains("waits"), "the change is complete");
+    assert!(!first.printed("nat pools --interval 0").contains("waits"), "the change is complete");
     edit(&first, &file, NEW, "203.0.113.8/29");
-    assert!(printed(&format!("config apply {}", file.display())).contains("waits for n3"));
-    let history = printed("config history");
+    assert!(first.printed(&format!("config apply {}", file.display())).contains("waits for n3"));
+    let history = first.printed("config history");
     let added = "    + chain.nat.addresses: 203.0.113.12-203.0.113.15\n";
     assert!(
         history.ends_with(added) && !history.contains("- chain.nat.addresses: 203"),

@@ -68,7 +68,7 @@ fn a_node_that_shut_down_is_listed_as_left_and_logs_no_warning() {
     assert!(log.contains("left the cluster") && !log.contains("WARN"), "{log}");
     // No shard has it as a member any more, but its state is still `left`, not `dead`.
     first.map_with(Epoch(0), |map| map.state_of(NodeId(4)) == MemberState::Departed);
-    let status = String::from_utf8(first.run("status").stdout).unwrap();
+    let status = first.printed("status");
     let line = status.lines().find(|line| line.starts_with("n4 (id 4)")).expect("it is shown");
     assert!(line.contains("  left "), "{status}");
 }

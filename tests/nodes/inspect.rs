@@ -6,6 +6,7 @@ use nearstate_nf_node::packet::cutter::cut;
 use nearstate_nf_node::packet::headers::tcp::flags::{ACK, SYN};
 use nearstate_nf_node::port::capture::CaptureWriter;
 use nearstate_store::Endpoint;
+use nearstate_test_rig::command::Ended;
 use serde_json::Value;
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
@@ -47,25 +48,17 @@ fn files() -> TempDir {
     directory
 }
 
-struct Ended {
-    code: Option<i32>,
-    printed: String,
-    told: String,
-}
-
 fn run(files: &TempDir, words: &str) -> Ended {
     let mut command = Command::new(PROGRAM);
     command.args(words.split_whitespace()).current_dir(files.path()).stdin(Stdio::null());
-    let output = command.output().unwrap();
-    let [printed, told] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
-    Ended { code: output.status.code(), printed, told }
+    Ended::run(&mut command)
 }
 
 /// Returns the second, the source and the rule of each alert, and what the command has told.
 fn alerts(files: &TempDir, flags: &str) -> (Vec<String>, String) {
     let words = "inspect --rules a.rules --rules b.rules --pcap in.pcap";
-    let Ended { code, printed, told } = run(files, &format!("{words} {flags}"));
-    assert_eq!(code, Some(0), "{told}");
+    let Ended { code, output, errors } = run(files, &format!("{words} {flags}"));
+    assert_eq!(code, Some(0), "{errors}");
     let short = |line: &str| {
         let line: Value = serde_json::from_str(line).unwrap();
         assert_eq!(line["alert"]["action"], "allowed");
@@ -73,7 +66,7 @@ fn alerts(files: &TempDir, flags: &str) -> (Vec<String>, String) {
         let source = line["src_ip"].as_str().unwrap();
         format!("{} {source}:{} {}", &time[..2], line["src_port"], line["alert"]["signature_id"])
     };
-    (printed.lines().map(short).collect(), told)
+    (output.lines().map(short).collect(), errors)
 }
 
 const HOME: &str = "--var HOME_NET=[10.0.0.0/8,127.0.0.0/8]";
@@ -125,8 +118,8 @@ fn errors_say_what_is_wrong_and_print_no_line() {
         ("--rules a.rules --pcap none.pcap", 1, "does not exist"),
     ] {
         let ended = run(&files, &format!("inspect {flags}"));
-        assert_eq!((ended.code, &*ended.printed), (Some(code), ""), "{flags}: {}", ended.told);
-        assert!(ended.told.contains(words), "{flags}: {}", ended.told);
+        assert_eq!((ended.code, &*ended.output), (Some(code), ""), "{flags}: {}", ended.errors);
+        assert!(ended.errors.contains(words), "{flags}: {}", ended.errors);
     }
 }
 
@@ -136,7 +129,7 @@ fn the_benchmark_has_a_figure_for_each_system() {
     let files = files();
     let words = "bench inspection --pcap in.pcap --rule-count 100 --bulk-mb 2 --json out.json";
     let ended = run(&files, words);
-    assert_eq!(ended.code, Some(0), "{}", ended.told);
+    assert_eq!(ended.code, Some(0), "{}", ended.errors);
     let found = std::fs::read(files.path().join("out.json")).unwrap();
     let found: Value = serde_json::from_slice(&found).unwrap();
     for cost in [&found["capture"]["one_node"], &found["bulk"]["three_replicas"]] {

@@ -77,7 +77,7 @@ fn status_and_trace_work_on_a_cluster_of_two_nodes() {
         let trace = format!("trace --side inside --hex {hex}");
         // On a busy machine an owner may renew its lease late.
         let words = WAIT.until_answer(
-            || String::from_utf8(node.run(&trace).stdout).unwrap(),
+            || node.printed(&trace),
             |words| !words.contains("no lease at the moment"),
         );
         for said in [
@@ -146,7 +146,7 @@ fn a_node_hands_its_shards_over_before_it_shuts_down() {
     // After a restart, the new member replaces the old one with the same name.
     let back = start(directory, "n1.toml", &join(directory, "n1", &second.listen));
     assert!(back.id > third.id);
-    let said = String::from_utf8(third.run("status").stdout).unwrap();
+    let said = third.printed("status");
     let has_row = |start: &str| said.lines().any(|line| line.starts_with(start));
     assert!(!has_row("n1 (id 1)") && has_row("n1 (id 4)"), "{said}");
 }

@@ -239,7 +239,7 @@ fn when_two_clusters_meet_the_larger_one_serves_and_both_report_it() {
     // The node at the address of n1 has its name and id, but is not that member.
     let (_, status) = second.json("status");
     assert!(status["nodes"][0]["shards"].as_array().is_none_or(Vec::is_empty), "{status:#}");
-    let hashes = String::from_utf8(second.run("store hash --shard 1").stdout).unwrap();
+    let hashes = second.printed("store hash --shard 1");
     assert!(!hashes.lines().any(|it| it.starts_with("shard-1  n1")), "{hashes}");
     let [file, backup] = ["settings", "backup"].map(|name| hosts.scratch.path().join(name));
     edit(&alone, &file, "out any", "out udp");

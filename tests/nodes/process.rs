@@ -5,6 +5,8 @@ use nearstate_placement::Map;
 use nearstate_placement::messages::api::{Request, Response, StatusReport};
 use nearstate_store::server::client::{Client, Wanted};
 use nearstate_store::{ClusterKey, Epoch, NodeId};
+use nearstate_test_rig::command::output_of;
+use nearstate_test_rig::guards::KillOnDrop;
 use nearstate_test_rig::node_file::{self, NodeFile};
 use nearstate_test_rig::wait::WAIT;
 use rustix::process::{Pid, Signal, kill_process};
@@ -12,7 +14,7 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -82,7 +84,8 @@ pub(crate) fn start(directory: &Path, file: &str, config: &str) -> Node {
 }
 
 /// Waits for the ready line of a node that was started from this file.
-pub(crate) fn ready(directory: &Path, file: &str, mut child: Child) -> Node {
+pub(crate) fn ready(directory: &Path, file: &str, child: impl Into<KillOnDrop>) -> Node {
+    let mut child = child.into();
     let mut line = String::new();
     BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
     assert!(line.starts_with("ready "), "{line:?}");
@@ -98,18 +101,8 @@ pub(crate) fn ready(directory: &Path, file: &str, mut child: Child) -> Node {
 pub(crate) struct Starting {
     directory: PathBuf,
     file: String,
-    /// The process, until the node is ready.
-    child: Option<Child>,
+    child: KillOnDrop,
     log: mpsc::Receiver<String>,
-}
-
-impl Drop for Starting {
-    fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
 }
 
 impl Starting {
@@ -125,7 +118,7 @@ impl Starting {
         });
         let directory = directory.to_owned();
         let file = file.to_owned();
-        Self { directory, file, child: Some(child), log }
+        Self { directory, file, child: KillOnDrop(child), log }
     }
 
     /// Waits for a line of the log with these words, and returns it.
@@ -134,13 +127,13 @@ impl Starting {
         line.unwrap_or_else(|| panic!("the node ended and never logged {words:?}"))
     }
 
-    pub(crate) fn ready(mut self) -> Node {
-        ready(&self.directory, &self.file, self.child.take().unwrap())
+    pub(crate) fn ready(self) -> Node {
+        ready(&self.directory, &self.file, self.child)
     }
 
     /// Waits until the node fails by itself, and returns its log.
     pub(crate) fn refused(mut self) -> String {
-        assert_eq!(self.child.take().unwrap().wait().unwrap().code(), Some(1));
+        assert_eq!(self.child.wait().unwrap().code(), Some(1));
         self.log.iter().collect::<Vec<_>>().join("\n")
     }
 }
@@ -149,18 +142,11 @@ impl Starting {
 pub(crate) struct Node {
     pub(crate) name: String,
     directory: PathBuf,
-    pub(crate) child: Child,
+    pub(crate) child: KillOnDrop,
     pub(crate) id: NodeId,
     pub(crate) listen: String,
     /// The key file of commands and requests to this node.
     pub(crate) key_file: Option<PathBuf>,
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 impl Node {
@@ -181,6 +167,17 @@ impl Node {
     /// Runs a command against this node.
     pub(crate) fn run(&self, words: &str) -> Output {
         self.command(words).output().unwrap()
+    }
+
+    /// Runs a command that must succeed, and returns its standard output.
+    #[track_caller]
+    pub(crate) fn output(&self, words: &str) -> String {
+        output_of(&mut self.command(words))
+    }
+
+    /// Runs a command, and returns its standard output whatever its exit code.
+    pub(crate) fn printed(&self, words: &str) -> String {
+        String::from_utf8(self.run(words).stdout).unwrap()
     }
 
     /// A command against this node.

@@ -50,7 +50,7 @@ fn a_running_node_applies_what_it_can_and_names_what_needs_a_restart() {
         assert_eq!(said["of_cluster"], json!(["chain.firewall.rules"]), "{said:#}");
     }
     assert!(request(&new, "GET /metrics").starts_with("HTTP/1.1 200 OK") && !serves(&old));
-    let said = String::from_utf8(node.run("reload").stdout).unwrap();
+    let said = node.printed("reload");
     assert!(said.contains("needs a restart: `port.ring`"), "{said}");
 }
 

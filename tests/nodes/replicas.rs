@@ -4,6 +4,7 @@ use crate::process::{Node, form, join, start};
 use crate::sender::Sender;
 use nearstate_placement::Map;
 use nearstate_store::{Endpoint, Epoch};
+use nearstate_test_rig::guards::SetOnDrop;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,15 +14,6 @@ const HOSTS: u8 = 40;
 
 fn hosts() -> impl Iterator<Item = Endpoint> {
     (1..=HOSTS).map(|host| Endpoint::v4([10, 0, 0, host], 2000))
-}
-
-/// Ends the sending thread, also if the test fails.
-struct EndAtDrop<'a>(&'a AtomicBool);
-
-impl Drop for EndAtDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 /// Sends packets of all flows through a node until `ends` is set, and checks that each flow keeps
@@ -81,7 +73,7 @@ fn replicas_are_added_and_removed_without_a_lost_packet() {
     let ends = AtomicBool::new(false);
     let [sent, dropped] = std::thread::scope(|scope| {
         let sending = scope.spawn(|| send_until(&ends, &nodes[1], &flows));
-        let end = EndAtDrop(&ends);
+        let end = SetOnDrop(&ends);
         for count in [5, 3, 2, 4, 5] {
             let (_, warned) = order(&nodes[0], count);
             assert!(!warned.contains("warning"), "{warned}");

@@ -28,7 +28,7 @@ fn change(node: &Node, directory: &Path, from: &str, to: &str) -> Value {
 }
 
 fn shown(node: &Node) -> String {
-    String::from_utf8(node.run("config show").stdout).unwrap()
+    node.printed("config show")
 }
 
 /// Returns the path of the newest saved settings of a node.

@@ -44,7 +44,7 @@ pub(crate) fn refusal(node: &Node, words: &str) -> String {
 
 /// Writes the document in force with a replaced part to a file.
 pub(crate) fn edit(node: &Node, file: &Path, from: &str, to: &str) {
-    let shown = String::from_utf8(node.run("config show").stdout).unwrap();
+    let shown = node.printed("config show");
     assert!(shown.contains(from), "{from:?} is not in {shown}");
     std::fs::write(file, shown.replace(from, to)).unwrap();
 }
@@ -147,7 +147,6 @@ fn undo_and_revert_name_the_version_that_they_restore() {
     let file = scratch.path().join("settings.toml");
     let apply = format!("config apply {}", file.display());
     let node = start(scratch.path(), "n1.toml", &form(scratch.path()));
-    let printed = |words: &str| String::from_utf8(node.run(words).stdout).unwrap();
     edit(&node, &file, "198.19.0.0/28", "198.19.7.0/28");
     assert_eq!(node.json(&apply).1["version"], 2);
     edit(&node, &file, "\"allow out any\"", "\"allow out any\", \"deny out udp\"");
@@ -158,13 +157,13 @@ fn undo_and_revert_name_the_version_that_they_restore() {
     assert_eq!(applied["version"], 5);
     assert!(applied["warnings"][0].as_str().unwrap().contains("rule 2"), "{applied:#}");
 
-    assert!(printed("config undo").starts_with("restores the settings of version 2\n"));
+    assert!(node.printed("config undo").starts_with("restores the settings of version 2\n"));
     assert_eq!(node.json("config undo").1["restored"], 1);
     assert!(refusal(&node, "config undo").contains("nothing to undo"));
     assert_eq!(node.json("config revert 5").1["restored"], 5);
-    assert!(printed("config show").contains("deny out udp"));
+    assert!(node.printed("config show").contains("deny out udp"));
     assert!(refusal(&node, "config revert 99").contains("no version 99"));
-    let history = printed("config history");
+    let history = node.printed("config history");
     for part in [
         ", applied as version 2\n",
         "3 shards\n  no setting changed\n",

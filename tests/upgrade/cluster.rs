@@ -133,7 +133,7 @@ impl Cluster {
     pub(crate) fn remove_addresses(&self) -> Result<(), String> {
         let file = self.hosts.scratch.path().join("settings.toml");
         let node = &self.nodes[0].0;
-        let shown = String::from_utf8(node.run("config show").stdout).unwrap();
+        let shown = node.printed("config show");
         std::fs::write(&file, shown.replace("198.19.0.0/28", "198.19.0.0/29")).unwrap();
         let output = node.run(&format!("config apply {}", file.display()));
         if output.status.success() {

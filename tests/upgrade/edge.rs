@@ -18,7 +18,6 @@ use std::fmt::Debug;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 const TARGET: &str = "--node 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --cluster network";
 const EDGE: &str = "as = 65000\naddress = '10.255.0.1'\n[[peer]]\naddress = '192.0.2.9'\n\
@@ -119,8 +118,7 @@ fn wire(rig: &Rig) -> Vec<Running> {
     rig.switch(3);
     let hosts = [TENANT, CUSTOMERS[0], CUSTOMERS[1]];
     for (number, host) in hosts.iter().enumerate() {
-        let added = Command::new("ip").args(["netns", "add", &rig.name(host)]).status();
-        assert!(added.unwrap().success());
+        rig.add_host(host);
         connect(rig, host, host, "e", &format!("10.{number}.0.2"));
         rig.run(host, "ip link set lo up");
         rig.run(host, &format!("ip route add default via 10.{number}.0.1"));
@@ -182,7 +180,8 @@ impl Provider {
         std::fs::write(self.file(&format!("{host}.conf")), config).unwrap();
         let log = std::fs::File::create(self.file(&format!("{host}.log"))).unwrap();
         let mut bird = self.rig.command(host, &format!("bird -f -c {host}.conf -s {host}.ctl"));
-        self.daemons.push(Running { child: bird.stderr(log).spawn().unwrap(), line: host.into() });
+        self.daemons
+            .push(Running { child: bird.stderr(log).spawn().unwrap().into(), line: host.into() });
     }
 
     /// Applies the file of the edge or of a tenant, with the command of this program.

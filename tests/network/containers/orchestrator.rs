@@ -3,11 +3,11 @@
 use super::is_whole;
 use crate::rig::PROGRAM;
 use nearstate_test_needs as needs;
+use nearstate_test_rig::command::ip;
 use nearstate_test_rig::docker::{BUSYBOX, Engine, IMAGE, PROGRAMS};
 use nearstate_test_rig::enclosure::Enclosure;
 use nearstate_test_rig::wait::eventually;
 use std::path::Path;
-use std::process::Command;
 
 /// Makes a CA, and certificates for engine b and for its client. The directory `strange` has
 /// another CA.
@@ -25,8 +25,7 @@ const CERTIFICATES: &str = "mkdir tls strange; cd tls
 fn host(control: &Enclosure, number: u8) -> Enclosure {
     let host = Enclosure::start();
     let [here, there] = [control.pid(), host.pid()];
-    let link = format!("link add h{number} netns {here} type veth peer name lan netns {there}");
-    assert!(Command::new("ip").args(link.split(' ')).status().unwrap().success());
+    ip(&format!("link add h{number} netns {here} type veth peer name lan netns {there}"));
     control.run(&format!("ip link set h{number} master lan up"));
     host.run(&format!(
         "ip address add 10.9.0.{number}/24 dev lan; ip link set lan up

@@ -42,7 +42,7 @@ fn start_bird(rig: &Rig, host: &str, [address, network, behind]: [&str; 3]) -> R
         BIRD.replace("ADDRESS", address).replace("NETWORK", network).replace("BEHIND", behind);
     std::fs::write(rig.directory.path().join(format!("{host}.conf")), text).unwrap();
     let mut bird = rig.command(host, &format!("bird -f -c {host}.conf -s {host}.ctl"));
-    Running { child: bird.spawn().unwrap(), line: "bird".to_owned() }
+    Running { child: bird.spawn().unwrap().into(), line: "bird".to_owned() }
 }
 
 /// Writes the configuration of a node with another `[router]`, and returns its command.

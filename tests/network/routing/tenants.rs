@@ -8,7 +8,6 @@ use nearstate_test_rig::node_file::NodeFile;
 use serde_json::Value;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::process::Command;
 use std::time::Instant;
 
 const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
@@ -79,9 +78,7 @@ fn start(rig: &Rig) -> Vec<Running> {
     connect(rig, "private", SERVER, "f", "198.51.100.9");
     rig.run(SERVER, "ip route add 198.19.0.1 via 192.0.2.2");
     for tenant @ Tenant { name, external, .. } in &TENANTS {
-        assert!(
-            Command::new("ip").args(["netns", "add", &rig.name(name)]).status().unwrap().success()
-        );
+        rig.add_host(name);
         connect(rig, &tenant.cable(), name, "e", "10.0.0.2");
         rig.run(name, "ip route add default via 10.0.0.1");
         count_from(rig, name, name, "192.0.2.9");
@@ -304,7 +301,10 @@ fn start_backends(rig: &Rig, tenant: &Tenant, status: u16) -> [Running; 4] {
         "openssl s_server -quiet -www -accept 443 -key key -cert cert".to_owned(),
         "socat UDP-RECVFROM:53,fork PIPE".to_owned(),
     ]
-    .map(|words| Running { child: rig.command(tenant.name, &words).spawn().unwrap(), line: words })
+    .map(|words| Running {
+        child: rig.command(tenant.name, &words).spawn().unwrap().into(),
+        line: words,
+    })
 }
 
 #[test]

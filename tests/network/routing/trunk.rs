@@ -25,7 +25,7 @@ pub(crate) fn switch(rig: &Rig, vlans: &[(&str, u16)]) -> Vec<Running> {
     for words in ["ovsdb-server db --remote=punix:socket", "ovs-vswitchd unix:socket"] {
         let mut daemon = rig.command(NODES, &format!("{words} --no-chdir -vsyslog:off"));
         let child = daemon.env("OVS_RUNDIR", rig.directory.path()).stderr(Stdio::null()).spawn();
-        running.push(Running { child: child.unwrap(), line: words.to_owned() });
+        running.push(Running { child: child.unwrap().into(), line: words.to_owned() });
     }
     let port = |(name, vlan): &(&str, u16)| format!(" -- add-port lan {name} tag={vlan}");
     let socket = rig.directory.path().join("socket");

@@ -5,7 +5,7 @@ use crate::rig::{NODES, PROGRAM, Rig, Running, WAIT, can_use};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 /// A host with its address and its gateway. Its cable has the host's name at the gateway.
 struct Host(&'static str, &'static str, &'static str);
@@ -73,7 +73,7 @@ impl Site {
         let mut running = Vec::new();
         for Host(name, address, gateway) in HOSTS {
             let space = rig.name(name);
-            assert!(Command::new("ip").args(["netns", "add", &space]).status().unwrap().success());
+            rig.add_host(name);
             rig.run(NODES, &format!("ip link add {name} up type veth peer name e netns {space}"));
             rig.run(name, &format!("ip addr add {address}/24 dev e"));
             rig.run(name, "ip link set e up");
@@ -181,7 +181,7 @@ fn tshark_finds_the_right_tags_and_checksums_also_from_the_kernel_path() {
     let file = std::fs::File::create(site.rig.directory.path().join("frames")).unwrap();
     let mut capture = site.rig.command(NODES, "dumpcap -q -i trunk -f inbound -w -");
     let child = capture.stdout(file).stderr(Stdio::piped()).spawn().unwrap();
-    let mut capture = Running { child, line: "dumpcap".to_owned() };
+    let mut capture = Running { child: child.into(), line: "dumpcap".to_owned() };
     let mut said = BufReader::new(capture.child.stderr.take().unwrap()).lines();
     assert!(said.any(|line| line.unwrap().starts_with("File:")), "it captures");
     site.until(|it| it.matches("50000 bytes").count() == 20 && site.count("kernel_packets") > 200);

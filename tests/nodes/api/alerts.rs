@@ -95,7 +95,7 @@ fn alerts_of_new_rules_are_seen_everywhere_and_outlast_their_node() {
     });
     assert!(blocked["sid"] == 2 && blocked["id"] == blocked["eve"]["alert_id"], "{blocked}");
     assert!(written(directory, "n1").contains(&blocked["eve"]));
-    let text = String::from_utf8(node.run("watch alerts --once sid=3").stdout).unwrap();
+    let text = node.printed("watch alerts --once sid=3");
     assert!(text.contains("allowed 3 ") && !text.contains("blocked"), "{text}");
 
     let list = client.get("/v1/alerts?filter=host%3D10.0.0.2");

@@ -8,9 +8,10 @@ use crate::settings::{edit, refusal};
 use nearstate_nf_node::DropReason;
 use nearstate_placement::Side;
 use nearstate_store::Endpoint;
+use nearstate_test_rig::guards::KillOnDrop;
 use serde_json::{Value, json};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 const SERVICE: Endpoint = Endpoint::v4([203, 0, 113, 80], 53);
 
@@ -207,17 +208,8 @@ fn a_chain_without_feedback_refuses_decisions_until_it_gets_the_function() {
     eventually(|| node.run("decisions add 198.51.100.1 --block").status.success().then_some(()));
 }
 
-/// A fail2ban with one jail. All its files are in the test's directory.
-struct Fail2ban(Child);
-
-impl Drop for Fail2ban {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn start_fail2ban(directory: &Path, address: &str, token: &str) -> Fail2ban {
+/// Starts a fail2ban with one jail. All its files are in the test's directory.
+fn start_fail2ban(directory: &Path, address: &str, token: &str) -> KillOnDrop {
     let place = directory.display();
     let action = include_str!("../../../packaging/fail2ban/nearstate.conf");
     let daemon = format!(
@@ -249,7 +241,7 @@ fn start_fail2ban(directory: &Path, address: &str, token: &str) -> Fail2ban {
     }
     let mut server = Command::new("fail2ban-server");
     server.arg("-c").arg(directory).args(["-f", "start"]).stdin(Stdio::null());
-    Fail2ban(server.spawn().unwrap())
+    KillOnDrop(server.spawn().unwrap())
 }
 
 #[test]

@@ -41,9 +41,7 @@ pub(crate) fn eventually<T>(look: impl FnMut() -> Option<T>) -> T {
 
 /// Runs a command that must succeed, and returns its output without the end of the last line.
 fn output(node: &Node, words: &str) -> String {
-    let output = node.run(words);
-    assert!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
+    node.output(words).trim_end().to_owned()
 }
 
 /// Starts a node with these further keys in `[api]`. The client has no token, and speaks no TLS.

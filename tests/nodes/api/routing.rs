@@ -30,7 +30,7 @@ fn routes_neighbours_and_sessions_are_seen_everywhere() {
     let peer = eventually(|| node.json("bgp").1["speakers"][0]["bgp"]["peers"].get(0).cloned());
     assert!(peer["attachment"] == "outside" && peer["state"] != "established", "{peer}");
     assert!(!node.run("bgp").status.success());
-    let status = String::from_utf8(node.run("status").stdout).unwrap();
+    let status = node.printed("status");
     let status = status.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(status.contains("no BGP session with 1 of its peers"), "{status}");
 

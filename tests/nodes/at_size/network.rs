@@ -4,6 +4,8 @@ use super::items;
 use super::size::Size;
 use super::switch::Cable;
 use nearstate_placement::Side;
+use nearstate_test_rig::command::ip;
+use nearstate_test_rig::guards::KillOnDrop;
 use nearstate_test_rig::wait::eventually;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -17,27 +19,14 @@ use std::time::Duration;
 
 pub(super) const PROGRAMS: &[&str] = &["ip", "unshare", "timeout", "socat", "bird"];
 
-/// A process that ends with this value.
-pub(super) struct Running(pub(super) Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-pub(super) fn ip(words: &str) {
-    assert!(Command::new("ip").args(words.split(' ')).status().unwrap().success(), "ip {words}");
-}
-
 /// Moves this thread, with its later threads and processes, into a new network namespace.
 pub(super) fn enter_namespace() {
     let mut unshare = Command::new("unshare");
     unshare.args(["--net", "sh", "-c", "echo; exec cat"]);
-    let mut holder = Running(unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
-    holder.0.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
-    let namespace = File::open(format!("/proc/{}/ns/net", holder.0.id())).unwrap();
+    let mut holder =
+        KillOnDrop(unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+    holder.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    let namespace = File::open(format!("/proc/{}/ns/net", holder.id())).unwrap();
     move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
     ip("link set lo up");
     // A new namespace queues only ten datagrams, so the router's links would lose most of a burst.
@@ -45,7 +34,7 @@ pub(super) fn enter_namespace() {
 }
 
 /// Starts BIRD on two TAP interfaces. Returns its processes, and the other ends of the interfaces.
-pub(super) fn start_router(directory: &Path, size: &Size) -> (Vec<Running>, Vec<Cable>) {
+pub(super) fn start_router(directory: &Path, size: &Size) -> (Vec<KillOnDrop>, Vec<Cable>) {
     let mut processes = Vec::new();
     let mut cable = |name: &str, address: &str, side, vlan| {
         let path = directory.join(format!("{name}.switch"));
@@ -53,7 +42,7 @@ pub(super) fn start_router(directory: &Path, size: &Size) -> (Vec<Running>, Vec<
         let mut socat = Command::new("socat");
         socat.arg(format!("TUN:{address},tun-name={name},tun-type=tap,iff-no-pi,iff-up"));
         socat.arg(format!("UNIX-SENDTO:{},bind={name}.tap", path.display()));
-        processes.push(Running(socat.current_dir(directory).spawn().unwrap()));
+        processes.push(KillOnDrop(socat.current_dir(directory).spawn().unwrap()));
         eventually(|| socket.connect(directory.join(format!("{name}.tap"))));
         socket.set_nonblocking(true).unwrap();
         Cable { socket, side, vlan }
@@ -65,7 +54,7 @@ pub(super) fn start_router(directory: &Path, size: &Size) -> (Vec<Running>, Vec<
     std::fs::write(directory.join("bird.conf"), items::bird(size)).unwrap();
     let mut bird = Command::new("bird");
     bird.args(["-f", "-c", "bird.conf", "-s", "bird.ctl"]).current_dir(directory);
-    processes.push(Running(bird.spawn().unwrap()));
+    processes.push(KillOnDrop(bird.spawn().unwrap()));
     (processes, cables)
 }
 

@@ -2,11 +2,13 @@
 
 use super::answers::{list, number, text};
 use super::items;
-use super::network::{self, Running};
+use super::network;
 use super::size::{SHARDS, Size};
 use super::switch::{Datagram, Ends, Switch};
 use crate::api::http::{Client, Response};
 use crate::process::{self, CLUSTER, Node, PROGRAM};
+use nearstate_test_rig::command::Ended;
+use nearstate_test_rig::guards::KillOnDrop;
 use nearstate_test_rig::node_file::NodeFile;
 use nearstate_test_rig::wait::Wait;
 use serde_json::Value;
@@ -39,13 +41,6 @@ pub(super) struct Call {
     pub(super) bytes: usize,
 }
 
-/// How a command has ended.
-pub(super) struct Ended {
-    pub(super) code: Option<i32>,
-    pub(super) output: String,
-    pub(super) errors: String,
-}
-
 /// The external endpoint of each flow, by its inside endpoint.
 pub(super) type Mappings = BTreeMap<SocketAddr, SocketAddr>;
 
@@ -67,7 +62,7 @@ pub(super) struct Site {
     pub(super) judged: RefCell<BTreeSet<String>>,
     /// The last call and the beginning of its answer, for the message of a failure.
     pub(super) last_answer: RefCell<String>,
-    _router: Vec<Running>,
+    _router: Vec<KillOnDrop>,
     directory: TempDir,
 }
 
@@ -147,10 +142,9 @@ impl Site {
         let log = File::options().create(true).append(true).open(self.log_path(node)).unwrap();
         let mut command = process::command(self.directory(), &file, config);
         let child = command.args(arguments).current_dir(self.directory()).stderr(log).spawn();
-        let mut child = child.unwrap();
+        let child = KillOnDrop(child.unwrap());
         if !network::prints_within(&child, self.size.timeout) {
-            let _ = child.kill();
-            let _ = child.wait();
+            drop(child);
             panic!("n{node} does not start: {:?}", self.log(node).lines().last());
         }
         let ready = process::ready(self.directory(), &file, child);
@@ -204,11 +198,13 @@ impl Site {
     /// Runs a command, whatever its exit code.
     pub(super) fn attempt(&self, words: &str) -> Ended {
         let began = Instant::now();
-        let ended = self.command(&[], words).output().unwrap();
-        let [output, errors] =
-            [ended.stdout, ended.stderr].map(|it| String::from_utf8(it).unwrap());
-        self.note(words, began, if output.is_empty() { &errors } else { &output });
-        Ended { code: ended.status.code(), output, errors }
+        let ended = Ended::run(&mut self.command(&[], words));
+        self.note(
+            words,
+            began,
+            if ended.output.is_empty() { &ended.errors } else { &ended.output },
+        );
+        ended
     }
 
     /// Runs a command that must have this exit code, and returns its output.

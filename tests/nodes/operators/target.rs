@@ -4,36 +4,19 @@
 use super::client::cluster;
 use crate::process::{CLUSTER, Node, PROGRAM, closed_address, form, start};
 use nearstate_store::ClusterKey;
+use nearstate_test_rig::command::Ended;
 use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use std::path::Path;
 use std::process::Command;
 
-/// The exit code and the output of a command.
-#[derive(Debug)]
-struct Ran {
-    code: Option<i32>,
-    out: String,
-    errors: String,
-}
-
-impl Ran {
-    #[track_caller]
-    fn failed(self, code: i32, words: &[&str]) {
-        let has_all = words.iter().all(|words| self.errors.contains(words));
-        assert!(self.code == Some(code) && has_all, "{words:?}: {self:?}");
-    }
-}
-
 /// Runs a command with only these variables, each without its prefix `NEARSTATE_`.
-fn run(words: &str, variables: &[(&str, &str)]) -> Ran {
+fn run(words: &str, variables: &[(&str, &str)]) -> Ended {
     let mut command = Command::new(PROGRAM);
     // Without the variable, a command would read the configuration of a real node on this host.
     command.env_clear().env("NEARSTATE_CONFIG", "/nonexistent/node.toml");
     command.envs(variables.iter().map(|(name, value)| (format!("NEARSTATE_{name}"), value)));
-    let output = command.args(words.split_whitespace()).output().unwrap();
-    let [out, errors] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
-    Ran { code: output.status.code(), out, errors }
+    Ended::run(command.args(words.split_whitespace()))
 }
 
 /// Runs a command that must succeed, and returns its output. On a busy machine a shard may lack an
@@ -43,7 +26,7 @@ fn succeeds(words: &str, variables: &[(&str, &str)]) -> String {
     WAIT.until_ok(|| {
         let ran = run(words, variables);
         if ran.code == Some(0) {
-            return Ok(ran.out);
+            return Ok(ran.output);
         }
         assert!(!ran.errors.contains("error:"), "{words}: {ran:?}");
         Err(format!("{words}: {ran:?}"))
@@ -185,7 +168,7 @@ fn of_several_nodes_one_has_to_answer() {
 
     nodes[1].signal(Signal::STOP);
     let status = run(&format!("status --json --node {n2},{n1}"), &named);
-    assert!(serde_json::from_str::<serde_json::Value>(&status.out).is_ok(), "{status:?}");
+    assert!(serde_json::from_str::<serde_json::Value>(&status.output).is_ok(), "{status:?}");
     status.failed(1, &[&format!("waiting for n2 at {n2}\n")]);
 }
 

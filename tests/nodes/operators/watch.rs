@@ -107,7 +107,7 @@ fn drops_are_shown_with_their_reasons_and_the_load_with_its_rates() {
     });
     assert_eq!(report["top"]["hosts"][0]["address"], "10.0.0.1");
     assert_eq!(report["top"]["coverage"], 1.0);
-    let text = String::from_utf8(node.run("watch top --count 2 --interval 100ms").stdout).unwrap();
+    let text = node.printed("watch top --count 2 --interval 100ms");
     assert!(text.matches("packets/s").count() == 2 && !text.contains('\x1b'), "{text}");
     let scraped = request(&metrics, "GET /metrics");
     assert!(scraped.contains("\nnearstate_pipe_busy_ratio{pipe=\"0\"} "), "{scraped}");

@@ -16,7 +16,7 @@ fn warnings(status: &Value) -> Vec<&str> {
 
 /// Ignores the exit code, because a shard may lack its owner for a moment on a busy host.
 fn status_text(node: &Node) -> String {
-    String::from_utf8(node.run("status").stdout).unwrap()
+    node.printed("status")
 }
 
 #[test]

@@ -5,6 +5,7 @@ use crate::sender::Sender;
 use crate::settings::host;
 use nearstate_placement::{Affinity, FlowTuple, Map, Side, Steering, SteeringTable};
 use nearstate_store::{Endpoint, Epoch, NodeId, SlotId, TenantId};
+use nearstate_test_rig::guards::SetOnDrop;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -27,15 +28,6 @@ impl Flow {
 
 /// Flows, each as often as it has packets in a round.
 pub(super) struct Traffic(pub(super) Vec<Flow>);
-
-/// Ends the traffic, also if the test fails.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
 
 impl Traffic {
     /// Opens the flows through a node, and finds their slots.
@@ -69,7 +61,7 @@ impl Traffic {
     pub(super) fn during<T>(&self, nodes: &[Node], work: impl FnOnce() -> T) -> T {
         let has_ended = AtomicBool::new(false);
         std::thread::scope(|scope| {
-            let _stop = Stop(&has_ended);
+            let _stop = SetOnDrop(&has_ended);
             scope.spawn(|| {
                 while !has_ended.load(Ordering::Relaxed) {
                     self.send_round(nodes);

@@ -2,7 +2,6 @@
 
 use super::rig::{HOST, SERVER, Wire, apply, cluster, tenant};
 use super::until;
-use crate::process::Node;
 use nearstate_nf_node::DropReason;
 use nearstate_placement::Side::{Inside, Outside};
 use nearstate_store::Endpoint;
@@ -11,12 +10,6 @@ use serde_json::json;
 
 const BLOCKED: &str = "[chain.firewall]\nrules = ['deny out any from @blocked']\n\
                        [[chain.set]]\nname = 'blocked' # by a job\nelements = ['10.9.0.0/31']\n";
-
-fn output(node: &Node, words: &str) -> String {
-    let output = node.run(words);
-    assert!(output.status.success(), "{words}: {output:?}");
-    String::from_utf8(output.stdout).unwrap()
-}
 
 #[test]
 fn a_ban_and_a_revoked_rule_end_only_the_flows_of_their_tenant() {
@@ -29,24 +22,24 @@ fn a_ban_and_a_revoked_rule_end_only_the_flows_of_their_tenant() {
     let mut open = || externals.map(|to| wire.pass(Outside, 0, SERVER, to).is_ok());
 
     let ban = "sets add blocked 10.0.0.5 --tenant t1";
-    output(node, &format!("{ban} --and-open-flows --dry-run"));
-    output(node, ban);
+    node.output(&format!("{ban} --and-open-flows --dry-run"));
+    node.output(ban);
     assert_eq!(open(), [true; 3]);
-    assert!(output(node, &format!("{ban} --and-open-flows")).contains("1 denied flow ended"));
+    assert!(node.output(&format!("{ban} --and-open-flows")).contains("1 denied flow ended"));
     assert_eq!(open(), [true, false, true]);
-    assert_eq!(output(node, "sets show blocked --tenant t2"), "10.9.0.0/31\n");
+    assert_eq!(node.output("sets show blocked --tenant t2"), "10.9.0.0/31\n");
     assert!(!node.run("sets show blocked").status.success());
 
     let file = directory.path().join("file");
     std::fs::write(&file, tenant(2) + &BLOCKED.replace(" from @blocked", "")).unwrap();
-    output(node, &format!("tenant apply {} --and-open-flows", file.display()));
+    node.output(&format!("tenant apply {} --and-open-flows", file.display()));
     assert_eq!(open(), [true, false, false]);
 
     std::fs::write(&file, "10.0.0.4/31\n").unwrap();
-    output(node, &format!("sets load blocked {} --tenant t1", file.display()));
-    output(node, "sets remove blocked 10.0.0.5 10.9.0.1 --tenant t1");
-    assert_eq!(output(node, "sets show blocked --tenant t1"), "10.0.0.4\n10.9.0.0\n");
-    assert!(output(node, "tenant show t1 --file").contains("# by a job"));
+    node.output(&format!("sets load blocked {} --tenant t1", file.display()));
+    node.output("sets remove blocked 10.0.0.5 10.9.0.1 --tenant t1");
+    assert_eq!(node.output("sets show blocked --tenant t1"), "10.0.0.4\n10.9.0.0\n");
+    assert!(node.output("tenant show t1 --file").contains("# by a job"));
     wire.deliver(Inside, 1, HOST, SERVER);
     let listed = Endpoint::v4([10, 0, 0, 4], 1);
     assert_eq!(wire.pass(Inside, 1, listed, SERVER), Err(DropReason::RuleDenied));

@@ -6,6 +6,7 @@ use crate::process::TIMEOUT;
 use nearstate_nf_node::packet::PacketBuilder;
 use nearstate_placement::Side::{Inside, Outside};
 use nearstate_store::Endpoint;
+use nearstate_test_rig::guards::SetOnDrop;
 use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
@@ -56,15 +57,6 @@ impl Backends {
     }
 }
 
-/// Ends the backends also if the test fails.
-struct Ending<'a>(&'a Backends);
-
-impl Drop for Ending<'_> {
-    fn drop(&mut self) {
-        self.0.has_ended.store(true, SeqCst);
-    }
-}
-
 #[test]
 fn verdicts_on_equal_backends_stay_with_their_tenants_through_a_kill() {
     let directory = tempfile::tempdir().unwrap();
@@ -96,7 +88,7 @@ fn verdicts_on_equal_backends_stay_with_their_tenants_through_a_kill() {
     };
     let backends = &Backends::default();
     std::thread::scope(|scope| {
-        let _ending = Ending(backends);
+        let _ending = SetOnDrop(&backends.has_ended);
         scope.spawn(move || backends.serve(wires, &clients, &chosen));
         (1..=2).for_each(|number| drop(apply(&nodes[0], &file(number))));
         for name in ["t1", "t2"] {

@@ -3,10 +3,11 @@
 use super::{flows, load, placement, store};
 use crate::at_size::answers::{assert_same, column, item, list, number, sum, texts};
 use crate::at_size::items::{self, LARGE};
-use crate::at_size::network::{Running, ip};
 use crate::at_size::site::{DURABLE, NODES, Site};
 use crate::at_size::size::{ENTRIES_OF_FLOW, SHARDS};
 use crate::outputs::request;
+use nearstate_test_rig::command::ip;
+use nearstate_test_rig::guards::KillOnDrop;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use std::io::{BufRead, BufReader};
@@ -107,12 +108,12 @@ pub(super) fn steerer(site: &mut Site) {
         ["unshare", "--mount", "sh", "-ec", "mount -t sysfs sysfs /sys; exec \"$@\"", "sh"];
     let began = Instant::now();
     let mut steerer =
-        Running(site.command(&own_sysfs, &words).stdout(Stdio::piped()).spawn().unwrap());
-    let mut lines = BufReader::new(steerer.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+        KillOnDrop(site.command(&own_sysfs, &words).stdout(Stdio::piped()).spawn().unwrap());
+    let mut lines = BufReader::new(steerer.stdout.take().unwrap()).lines().map(Result::unwrap);
     let said = Vec::from_iter(lines.by_ref().take(2)).join("; ");
     site.note(&words, began, &said);
-    kill_process(Pid::from_child(&steerer.0), Signal::TERM).unwrap();
-    steerer.0.wait().unwrap();
+    kill_process(Pid::from_child(&steerer), Signal::TERM).unwrap();
+    steerer.wait().unwrap();
     assert!(said.ends_with("to 3 members; steering by version 1 of the settings"));
 }
 

@@ -8,6 +8,7 @@ use nearstate_nf_node::packet::PacketBuilder;
 use nearstate_nf_node::packet::headers::tcp::flags::{ACK, PSH, SYN};
 use nearstate_placement::Side;
 use nearstate_store::Endpoint;
+use nearstate_test_rig::command::output_of;
 use nearstate_test_rig::node_file;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -126,9 +127,7 @@ impl Site {
     /// Runs a command that must succeed, and returns its output.
     #[track_caller]
     pub(super) fn run(&self, words: &str) -> String {
-        let output = self.command(words).output().unwrap();
-        assert!(output.status.success(), "{words}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
+        output_of(&mut self.command(words))
     }
 
     /// Replaces parts of the settings, one after the other.
