@@ -175,10 +175,8 @@ fn a_full_disk(cluster: &mut Cluster) {
     let directory = cluster.rig.directory.path();
     // The node forms a new cluster, which the mark of the old one would prevent.
     std::fs::remove_file(directory.join("network.n1.formed")).unwrap();
-    let file = directory.join("n1.toml");
-    let config = std::fs::read_to_string(&file).unwrap();
     let logs = format!("durability = 'disk'\nlog-directory = '{}/small'\n", directory.display());
-    std::fs::write(file, logs + &config).unwrap();
+    cluster.rig.edit(1, |config| logs + &config);
     let script = format!(
         "mkdir small && mount -t tmpfs -o size=200m,mode=700 small small && \
          exec {PROGRAM} node --config n1.toml"
@@ -412,23 +410,21 @@ struct Cluster<'a> {
 impl Cluster<'_> {
     fn start(&mut self, node: usize, start: &str, edits: &[(&str, &str)]) {
         let words = self.rig.configure(node, "af-packet", start);
-        let file = self.rig.directory.path().join(format!("n{node}.toml"));
-        let mut config = std::fs::read_to_string(&file).unwrap();
-        let usual = [("= 4096", "= 65536"), ("\"10.0.0.0/24\"", "\"10.0.0.0/16\"")];
-        for (from, to) in usual.iter().chain(edits) {
-            assert!(config.contains(from), "{from}");
-            config = config.replacen(from, to, 1);
-        }
-        let metrics = metrics_address(node);
-        let own = format!("metrics = \"{metrics}\"\nkey-file = \"cluster.key\"\n");
-        std::fs::write(file, own + &config).unwrap();
+        self.rig.edit(node, |mut config| {
+            let usual = [("= 4096", "= 65536"), ("\"10.0.0.0/24\"", "\"10.0.0.0/16\"")];
+            for (from, to) in usual.iter().chain(edits) {
+                assert!(config.contains(from), "{from}");
+                config = config.replacen(from, to, 1);
+            }
+            let metrics = metrics_address(node);
+            format!("metrics = \"{metrics}\"\nkey-file = \"cluster.key\"\n{config}")
+        });
         self.nodes.push(self.rig.start(NODES, &words));
     }
 
     /// Changes the configuration of the first node while it runs.
     fn reload(&self, change: impl FnOnce(String) -> String) {
-        let file = self.rig.directory.path().join("n1.toml");
-        std::fs::write(&file, change(std::fs::read_to_string(&file).unwrap())).unwrap();
+        self.rig.edit(1, change);
         self.rig.run(NODES, &format!("{PROGRAM} reload {TARGET}"));
     }
 

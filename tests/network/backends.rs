@@ -3,16 +3,16 @@
 //! The rig's inside host has the backends, and its outside host the clients.
 
 use crate::cluster::until_whole;
-use crate::ports::{FORM, counters};
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, TIMEOUT, WAIT, can_use};
-use nearstate_test_rig::node_file;
+use crate::ports::counters;
+use crate::rig::{
+    CLIENT, NODES, PROGRAM, Rig, Running, SERVER, TARGET, TIMEOUT, WAIT, can_use, form_or_join,
+};
 use nearstate_test_rig::wait::eventually;
 use serde_json::{Value, json};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 /// The checks have a port of their own, so a backend can fail them and still answer its clients.
 const CHAIN: &str = r#"[chain]
 functions = ["load-balancer"]
@@ -51,13 +51,9 @@ impl Site {
         let rig = Rig::new(nodes);
         std::fs::write(rig.directory.path().join("backends.py"), BACKENDS).unwrap();
         let start = |node| {
-            let start = if node == 1 { FORM.into() } else { node_file::join("127.0.0.1:7001") };
-            let command = rig.configure(node, "af-packet", &start);
-            let file = rig.directory.path().join(format!("n{node}.toml"));
-            let text = std::fs::read_to_string(&file).unwrap();
+            let command = rig.configure(node, "af-packet", &form_or_join(node, 1));
             let api = format!("[api]\nlisten = '127.0.0.1:844{node}'\ntls = 'off'\n");
-            std::fs::write(file, [text.split_once("[chain]").unwrap().0, &api, CHAIN].concat())
-                .unwrap();
+            rig.replace_chain(node, &(api + CHAIN));
             rig.start(NODES, &command)
         };
         let nodes = (1..=nodes).map(start).collect();
@@ -76,7 +72,7 @@ impl Site {
     }
 
     fn backends(&self, flags: &str) -> (bool, String) {
-        self.rig.attempt(NODES, &format!("{PROGRAM} backends {flags} {TARGET}"))
+        self.rig.try_ask(&format!("backends {flags}"))
     }
 
     /// Waits until the backends have these values under a key.
@@ -134,7 +130,7 @@ fn a_connection_in_the_kernel_is_reset_when_its_backend_fails() {
     let blind = json!({ "n1": "the node's host has no route to it" });
     site.until("failing_probes", &json!([blind, blind]));
     site.until("health", &json!(["unknown", "unknown"]));
-    let status = |flags| site.rig.attempt(NODES, &format!("{PROGRAM} status {flags} {TARGET}"));
+    let status = |flags| site.rig.try_ask(&format!("status {flags}"));
     let (is_good, said) = status("--strict");
     assert!(!is_good && said.contains("health checks fail"), "{said}");
     site.rig.run(CLIENT, "touch 7");
@@ -175,7 +171,7 @@ fn both_ends_get_a_reset_when_a_backend_is_removed_and_a_service_without_one_ref
         let service = CHAIN.split_once("method").unwrap().0;
         let document = format!("{service}backends = [{{ endpoint = {backend} }}]");
         std::fs::write(site.rig.directory.path().join("new"), document).unwrap();
-        site.rig.run(NODES, &format!("{PROGRAM} config apply new {TARGET}"));
+        site.rig.ask("config apply new");
     };
     apply("'10.0.0.7:7000'");
     let stream = site.connect().unwrap();
@@ -213,7 +209,7 @@ fn verdicts_counts_and_drains_outlast_a_prober() {
     assert!(site.backends("--wait-drained").1.contains("first give it the weight 0"));
     let drained = CHAIN.replace("weight = 1", "weight = 0");
     std::fs::write(site.rig.directory.path().join("drained"), drained).unwrap();
-    site.rig.run(NODES, &format!("{PROGRAM} config apply drained {TARGET}"));
+    site.rig.ask("config apply drained");
     site.until("connections", &json!([0, 4]));
     assert!(site.backends("10.0.0.8").1.contains("up, draining"));
     new.into_iter().for_each(|stream| assert_eq!(backend_of(&stream).unwrap(), 8));

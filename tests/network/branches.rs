@@ -3,8 +3,7 @@
 use crate::cluster::{until, until_whole};
 use crate::gateway;
 use crate::ports::counters;
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
-use nearstate_test_rig::node_file;
+use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, TARGET, can_use, form_or_join};
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -37,13 +36,8 @@ impl Site {
         // This backend has no route beyond its own network.
         rig.run(CLIENT, "ip rule add from 10.0.0.21 to 192.0.2.0/24 unreachable");
         let start = |node| {
-            let join = "{ join = { seeds = [\"127.0.0.1:7001\"] } }".to_owned();
-            let start = if node == 1 { node_file::form(3) } else { join };
-            let command = rig.configure(node, "af-packet", &start);
-            let path = rig.directory.path().join(format!("n{node}.toml"));
-            let config = std::fs::read_to_string(&path).unwrap();
-            std::fs::write(path, [config.split_once("[chain]").unwrap().0, chain].concat())
-                .unwrap();
+            let command = rig.configure(node, "af-packet", &form_or_join(node, 3));
+            rig.replace_chain(node, chain);
             rig.start(NODES, &command)
         };
         let nodes = (1..=nodes).map(start).collect();
@@ -66,7 +60,7 @@ impl Site {
     }
 
     fn command(&self, words: &str) -> String {
-        self.rig.run(NODES, &format!("{PROGRAM} {words} --node 127.0.0.1:7001 --cluster network"))
+        self.rig.ask(words)
     }
 
     fn apply(&self, chain: &str) -> String {
@@ -77,7 +71,7 @@ impl Site {
     /// Waits until the first packet of a flow from outside would reach this inside endpoint.
     fn until_served(&self, protocol: &str, external: &str, inside: &str) {
         let explain = format!("explain {protocol} 192.0.2.9:9 {external} --side outside");
-        let explain = format!("{PROGRAM} {explain} --node 127.0.0.1:7001 --cluster network");
+        let explain = format!("{PROGRAM} {explain} {TARGET}");
         until(&self.rig, |_| self.rig.attempt(NODES, &explain).1.contains(inside));
     }
 }

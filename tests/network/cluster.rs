@@ -1,7 +1,8 @@
 //! Three nodes are one gateway, and two of them after a failure.
 
 use crate::gateway;
-use crate::rig::{CLIENT, DEFAULT_TIMING, NODES, PROGRAM, Rig, Running, SERVER, WAIT, can_use};
+use crate::rig::{CLIENT, DEFAULT_TIMING, NODES, Rig, Running, SEED, SERVER, WAIT, can_use};
+use nearstate_test_rig::node_file;
 use nearstate_test_rig::stall::StalledPipe;
 use nearstate_test_rig::wait::eventually;
 use std::io::{BufRead, BufReader};
@@ -18,9 +19,8 @@ const FOLLOW_MAX: Duration = Duration::from_secs(30);
 /// Waits until the cluster's status meets a condition.
 #[track_caller]
 pub(crate) fn until(rig: &Rig, is_so: impl Fn(&serde_json::Value) -> bool) {
-    let status = format!("{PROGRAM} status --json --node 127.0.0.1:7001 --cluster network");
     WAIT.every_ms(50).until_ok(|| {
-        let (_, said) = rig.attempt(NODES, &status);
+        let (_, said) = rig.try_ask("status --json");
         if serde_json::from_str(&said).is_ok_and(|status| is_so(&status)) {
             Ok(())
         } else {
@@ -63,7 +63,7 @@ fn outlives_a_node(remote: &'static str) {
     rig.timing = DEFAULT_TIMING;
     rig.remote = remote;
     let _first = rig.form("auto");
-    let join = "{ join = { seeds = [\"127.0.0.1:7001\"] } }";
+    let join = &node_file::join(SEED);
     let mut others = [2, 3].map(|node| rig.start(NODES, &rig.configure(node, "auto", join)));
     until_whole(&rig);
     std::fs::write(rig.directory.path().join("file"), vec![7; FILE_BYTES]).unwrap();
@@ -111,15 +111,14 @@ fn slots_follow_their_packets() {
     rig.timing = DEFAULT_TIMING;
     rig.remote = "auto";
     let _first = rig.form("auto");
-    let join = "{ join = { seeds = [\"127.0.0.1:7001\"] } }";
+    let join = &node_file::join(SEED);
     let _others = [2, 3].map(|node| rig.start(NODES, &rig.configure(node, "auto", join)));
     until_whole(&rig);
     rig.run(CLIENT, "ping -n -c 1 -w 20 192.0.2.9");
     // The nodes have the ids 1 to 3, and each owns one shard. All flows of the host are in one
     // slot, and so in one shard.
     let slots = |node: u64| {
-        let at = "--json --node 127.0.0.1:7001 --cluster network";
-        let said = rig.run(NODES, &format!("{PROGRAM} slots {at}"));
+        let said = rig.ask("slots --json");
         let said: serde_json::Value = serde_json::from_str(&said).unwrap();
         let shards = said["shards"].as_array().unwrap().iter();
         let owned = shards.filter(|shard| shard["owner"].as_u64() == Some(node));
@@ -187,7 +186,7 @@ fn a_switch_learns_another_node_when_one_fails() {
     rig.pipes = 2;
     rig.switch(3);
     let first = rig.form("af-packet");
-    let join = "{ join = { seeds = [\"127.0.0.1:7001\"] } }";
+    let join = &node_file::join(SEED);
     let others = [2, 3].map(|node| rig.start(NODES, &rig.configure(node, "af-packet", join)));
     let mut nodes: Vec<_> = [first].into_iter().chain(others).collect();
     until_whole(&rig);
@@ -245,10 +244,8 @@ fn a_reload_of_the_router_fails_while_a_packet_thread_stalls() {
     }
     let rig = Rig::new(1);
     let node = rig.form("af-packet");
-    let file = rig.directory.path().join("n1.toml");
-    std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace("1400", "1300")).unwrap();
-    let reload =
-        || rig.attempt(NODES, &format!("{PROGRAM} reload --node 127.0.0.1:7001 --cluster network"));
+    rig.edit(1, |text| text.replace("1400", "1300"));
+    let reload = || rig.try_ask("reload");
     let until = |is_done: bool, words: &str| {
         eventually(|| match reload() {
             (done, said) if done == is_done && said.contains(words) => Ok(()),

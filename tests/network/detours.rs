@@ -1,12 +1,12 @@
 //! Nodes on one segment send frames to the Ethernet address of their owner.
 
 use crate::cluster::{until, until_whole};
-use crate::rig::{CLIENT, DEFAULT_TIMING, NODES, PROGRAM, Rig, Running, SERVER, TIMEOUT, can_use};
-use nearstate_test_rig::node_file;
+use crate::rig::{
+    CLIENT, DEFAULT_TIMING, NODES, Rig, Running, SERVER, TIMEOUT, can_use, form_or_join,
+};
 use serde_json::Value;
 use std::time::Instant;
 
-const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 const FILE_BYTES: usize = 8_000_000;
 const PINGS: u64 = 20;
 
@@ -30,17 +30,15 @@ impl Segment {
         rig.timing = timing.unwrap_or(rig.timing);
         rig.switch(3);
         let start = |node: usize| {
-            let start =
-                if node == 1 { node_file::form(3) } else { node_file::join("127.0.0.1:7001") };
-            let command = rig.configure(node, "af-packet", &start);
-            let path = rig.directory.path().join(format!("n{node}.toml"));
-            let mut text = std::fs::read_to_string(&path).unwrap();
-            for (table, host) in [("[router.inside]", CLIENT), ("[router.outside]", SERVER)] {
-                text = text.replace(table, &format!("{table}\nnode-mac = '{}'", mac(host, node)));
-            }
-            let text = text
-                .replace("\"allow out any\"", "'reject out tcp to any port 9', 'allow out any'");
-            std::fs::write(path, text + "\n[remote]\nreplica-reads = false\n").unwrap();
+            let command = rig.configure(node, "af-packet", &form_or_join(node, 3));
+            rig.edit(node, |mut text| {
+                for (table, host) in [("[router.inside]", CLIENT), ("[router.outside]", SERVER)] {
+                    let line = format!("node-mac = '{}'", mac(host, node));
+                    text = text.replace(table, &format!("{table}\n{line}"));
+                }
+                let rules = "'reject out tcp to any port 9', 'allow out any'";
+                text.replace("\"allow out any\"", rules) + "\n[remote]\nreplica-reads = false\n"
+            });
             rig.start(NODES, &command)
         };
         let nodes = (1..=3).map(start).collect();
@@ -54,7 +52,7 @@ impl Segment {
         let text = std::fs::read_to_string(self.rig.directory.path().join("n1.toml")).unwrap();
         let text = text.replace("[chain]", &format!("[chain]\ndetours = {is_on}"));
         std::fs::write(self.rig.directory.path().join("new.toml"), text).unwrap();
-        self.rig.run(NODES, &format!("{PROGRAM} config apply new.toml {TARGET}"));
+        self.rig.ask("config apply new.toml");
     }
 
     /// Lets both hosts send all packets to one node.
@@ -67,7 +65,7 @@ impl Segment {
 
     /// Returns a counter of each node.
     fn counts(&self, name: &str) -> [u64; 3] {
-        let (_, said) = self.rig.attempt(NODES, &format!("{PROGRAM} status --json {TARGET}"));
+        let (_, said) = self.rig.try_ask("status --json");
         let status: Value = serde_json::from_str(&said).unwrap();
         [0, 1, 2].map(|node| status["nodes"][node]["counters"][name].as_u64().unwrap_or(0))
     }

@@ -1,14 +1,11 @@
 //! Both ends of a connection get a reset when an operator ends it, whichever way and in any chain.
 
 use crate::cluster::until_whole;
-use crate::ports::FORM;
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, TIMEOUT, can_use};
-use nearstate_test_rig::node_file;
+use crate::rig::{CLIENT, NODES, Rig, Running, SERVER, TIMEOUT, can_use, form_or_join};
 use nearstate_test_rig::wait::eventually;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
-const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 const NAT: &str = "[chain.nat]\naddresses = ['198.19.0.0/28']\n";
 const FORWARD: &str =
     "static = [{ protocol = 'tcp', external = '198.19.1.1:80', inside = '10.0.0.7:7000' }]\n";
@@ -67,11 +64,8 @@ impl Site {
         let mut rig = Rig::new(nodes);
         rig.pipes = 2;
         let start = |node| {
-            let start = if node == 1 { FORM.into() } else { node_file::join("127.0.0.1:7001") };
-            let command = rig.configure(node, "af-packet", &start);
-            let file = rig.directory.path().join(format!("n{node}.toml"));
-            let text = std::fs::read_to_string(&file).unwrap();
-            std::fs::write(file, [text.split_once("[chain]").unwrap().0, chain].concat()).unwrap();
+            let command = rig.configure(node, "af-packet", &form_or_join(node, 1));
+            rig.replace_chain(node, chain);
             rig.start(NODES, &command)
         };
         let nodes = (1..=nodes).map(start).collect();
@@ -88,7 +82,7 @@ impl Site {
     }
 
     fn run(&self, words: &str) -> String {
-        self.rig.run(NODES, &format!("{PROGRAM} {words} {TARGET}"))
+        self.rig.ask(words)
     }
 
     fn end(&self, connection: Connection) {
@@ -289,10 +283,8 @@ fn a_packet_without_a_route_gets_an_error_and_opens_no_flow() {
         return;
     }
     let site = Site::start(1, &format!("[chain]\nfunctions = ['firewall', 'nat']\n{NAT}"));
-    let file = site.rig.directory.path().join("n1.toml");
-    let text = std::fs::read_to_string(&file).unwrap();
-    std::fs::write(file, text.replace("\"default via 192.0.2.9\", ", "")).unwrap();
-    eventually(|| match site.rig.attempt(NODES, &format!("{PROGRAM} reload {TARGET}")) {
+    site.rig.edit(1, |text| text.replace("\"default via 192.0.2.9\", ", ""));
+    eventually(|| match site.rig.try_ask("reload") {
         (true, _) => Ok(()),
         (false, said) => Err(said),
     });

@@ -1,6 +1,6 @@
 //! `nearstate explain` finds the side of real connections, and all their entries.
 
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, SERVER, can_use};
+use crate::rig::{CLIENT, NODES, Rig, SERVER, can_use};
 use nearstate_test_rig::node_file;
 
 const BALANCER: &str = r#"
@@ -36,19 +36,14 @@ fn an_idle_connection_of_an_outside_client_is_explained_from_the_outside() {
     }
     let rig = Rig::new(1);
     let command = rig.configure(1, "af-packet", &node_file::form(1));
+    rig.replace_chain(1, BALANCER);
     let path = |name| rig.directory.path().join(name);
-    let config = std::fs::read_to_string(path("n1.toml")).unwrap();
-    let (router, _) = config.split_once("[chain]").unwrap();
-    std::fs::write(path("n1.toml"), format!("{router}{BALANCER}")).unwrap();
     std::fs::write(path("listen.py"), LISTEN).unwrap();
     std::fs::write(path("connect.py"), CONNECT).unwrap();
     let _node = rig.start(NODES, &command);
     let _backend = rig.start(CLIENT, "python3 listen.py");
     let _client = rig.start(SERVER, "python3 connect.py");
-    let explain = |words: &str| {
-        let target = "--node 127.0.0.1:7001 --cluster network";
-        rig.attempt(NODES, &format!("{PROGRAM} explain tcp {words} {target}")).1
-    };
+    let explain = |words: &str| rig.try_ask(&format!("explain tcp {words}")).1;
     let client = "from the outside: 192.0.2.9:5000 -> 198.19.0.80:80";
     let backend = "from the inside: 10.0.0.7:8080 -> 192.0.2.9:5000";
     for ends in [

@@ -1,14 +1,14 @@
 //! Under plain ECMP and without shared memory, followers serve known flows from their replicas.
 
 use crate::cluster::{until, until_whole};
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, TIMEOUT, can_use};
-use nearstate_test_rig::node_file;
+use crate::rig::{
+    CLIENT, NODES, PROGRAM, Rig, Running, SERVER, TARGET, TIMEOUT, can_use, form_or_join,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 
-const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 /// Flows to this port have the shortest lifetime.
 const DNS_SERVER: &str = "192.0.2.9:53";
 /// With so many flows, each of two followers almost certainly gets some.
@@ -32,16 +32,9 @@ impl Site {
     fn new(has_kernel_path: bool) -> Self {
         let rig = Rig::new(3);
         let start = |node: usize| {
-            let start =
-                if node == 1 { node_file::form(1) } else { node_file::join("127.0.0.1:7001") };
-            let command = rig.configure(node, "af-packet", &start);
-            let path = rig.directory.path().join(format!("n{node}.toml"));
-            let text = format!(
-                "shared-memory-reads = false\nkernel-path = {has_kernel_path}\n{}\n\
-                 [chain.timeouts]\ndns_s = 10\n",
-                std::fs::read_to_string(&path).unwrap()
-            );
-            std::fs::write(path, text).unwrap();
+            let command = rig.configure(node, "af-packet", &form_or_join(node, 1));
+            let keys = format!("shared-memory-reads = false\nkernel-path = {has_kernel_path}");
+            rig.edit(node, |text| format!("{keys}\n{text}\n[chain.timeouts]\ndns_s = 10\n"));
             rig.start(NODES, &command)
         };
         let nodes = (1..=3).map(start).collect();

@@ -1,6 +1,6 @@
 //! One node is the gateway between a client and a server, for each kind of port.
 
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
+use crate::rig::{CLIENT, NODES, Rig, Running, SERVER, can_use};
 
 /// Size of the file on the server.
 const BYTES: usize = 5_000_000;
@@ -117,8 +117,7 @@ fn serves_as_gateway(kind: &str, pipes: usize) {
 
 /// Checks that the packets were divided among the threads of the node.
 fn all_threads_got_packets(rig: &Rig, pipes: usize) {
-    let said =
-        rig.run(NODES, &format!("{PROGRAM} status --json --node 127.0.0.1:7001 --cluster network"));
+    let said = rig.ask("status --json");
     let status: serde_json::Value = serde_json::from_str(&said).unwrap();
     let counters = &status["nodes"][0]["counters"];
     let all = counters["packets_in"].as_u64().unwrap();
@@ -204,9 +203,7 @@ fn packets_of_nine_thousand_bytes_pass() {
     let (started, told) = rig.attempt(NODES, &refused);
     assert!(!started && told.contains("use `kind = \"af-packet\"`"), "{told}");
     let command = rig.configure(1, "auto", form);
-    let path = rig.directory.path().join("n1.toml");
-    let text = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(&path, text.replace("mtu = 1400", "")).unwrap();
+    rig.edit(1, |text| text.replace("mtu = 1400", ""));
     let node = rig.start(NODES, &command);
     assert!(node.line.starts_with("ready "), "{}", node.line);
     for to in ["192.0.2.9", "2001:db8:2::9"] {

@@ -1,8 +1,9 @@
 //! Linux's TCP passes three nodes with limits, a half-open budget and window checks.
 
 use crate::cluster::until_whole;
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, TIMEOUT, WAIT, can_use};
-use nearstate_test_rig::node_file;
+use crate::rig::{
+    CLIENT, NODES, PROGRAM, Rig, Running, SERVER, TARGET, TIMEOUT, WAIT, can_use, form_or_join,
+};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 
@@ -17,7 +18,6 @@ connections = 2
 rate = 1000
 action = "reject"
 "#;
-const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 const SERVERS: [&str; 2] = ["192.0.2.9:8000", "[2001:db8:2::9]:8000"];
 const BYTES: usize = 1_000_000;
 
@@ -82,11 +82,8 @@ impl Connection {
 }
 
 fn start(rig: &Rig, node: usize) -> Running {
-    let join = "{ join = { seeds = [\"127.0.0.1:7001\"] } }".to_owned();
-    let command =
-        rig.configure(node, "af-packet", &if node == 1 { node_file::form(3) } else { join });
-    let path = rig.directory.path().join(format!("n{node}.toml"));
-    std::fs::write(&path, std::fs::read_to_string(&path).unwrap() + GUARDS).unwrap();
+    let command = rig.configure(node, "af-packet", &form_or_join(node, 3));
+    rig.edit(node, |text| text + GUARDS);
     rig.start(NODES, &command)
 }
 
@@ -100,7 +97,7 @@ fn steer_apart(rig: &Rig, outbound: usize, inbound: usize) {
 
 /// Returns the drops of a class at all nodes.
 fn drops(rig: &Rig, class: &str) -> u64 {
-    let (_, said) = rig.attempt(NODES, &format!("{PROGRAM} status --json {TARGET}"));
+    let (_, said) = rig.try_ask("status --json");
     let status: serde_json::Value = serde_json::from_str(&said).expect(&said);
     let nodes = status["nodes"].as_array().expect(&said).iter();
     nodes.filter_map(|node| node["counters"][format!("drop:{class}")].as_u64()).sum()

@@ -43,19 +43,14 @@ fn the_host_forwards_nothing_past_the_node_and_still_serves_its_own_addresses() 
     eventually(|| if forwards() == [true; 2] { Ok(()) } else { Err("the host does not forward") });
 
     let command = rig.configure(1, "af-packet", &node_file::form(1));
-    let file = rig.directory.path().join("n1.toml");
-    let text = std::fs::read_to_string(&file).unwrap();
-    std::fs::write(
-        &file,
-        text.replace("[router.inside]", &format!("[router.inside]\nmac = '{MAC}'")),
-    )
-    .unwrap();
+    rig.edit(1, |text| text.replace("[router.inside]", &format!("[router.inside]\nmac = '{MAC}'")));
     let until_blocked = || {
         eventually(|| match rig.run(NODES, "nft list ruleset") {
             rules if rules.contains("iif \"in1\" fib daddr type unicast drop") => Ok(()),
             rules => Err(rules),
         });
     };
+    let file = rig.directory.path().join("n1.toml");
     let founder = std::fs::read_to_string(&file).unwrap();
     let waiting = founder.replace(&node_file::form(1), &node_file::join("127.0.0.1:7002"));
     std::fs::write(&file, waiting).unwrap();

@@ -3,7 +3,9 @@
 use crate::cluster::until;
 use crate::gateway::downloads_from;
 use crate::ports::{FORM, SERVERS, counters, line_with, with_log};
-use crate::rig::{CLIENT, DEFAULT_TIMING, NODES, PROGRAM, Rig, Running, SERVER, TIMEOUT, can_use};
+use crate::rig::{
+    CLIENT, DEFAULT_TIMING, NODES, PROGRAM, Rig, Running, SERVER, TARGET, TIMEOUT, can_use,
+};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 use std::net::{SocketAddr, UdpSocket};
@@ -13,7 +15,6 @@ use std::time::{Duration, Instant};
 const SILENCE: Duration = Duration::from_millis(50);
 /// More than the default lease, and less than the deadline of a packet thread.
 const LEASE: Duration = Duration::from_millis(100);
-const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 
 /// Prints the number of tcx programs at an interface. With more arguments it first attaches one
 /// that returns this action, `first` or `last`, and keeps it.
@@ -123,7 +124,7 @@ impl Flow {
 
     fn explain(&self, rig: &Rig) -> String {
         let (from, to) = (self.client.local_addr().unwrap(), self.server.local_addr().unwrap());
-        rig.run(NODES, &format!("{PROGRAM} explain udp {from} {to} {TARGET}"))
+        rig.ask(&format!("explain udp {from} {to}"))
     }
 }
 
@@ -145,7 +146,7 @@ fn known_flows_stay_in_the_kernel_and_operators_see_that() {
     let all = counters(&rig);
     let [kernel, sent] = ["kernel_packets", "packets_out"].map(|name| all[name].as_u64().unwrap());
     assert!(kernel > 100 && kernel < sent, "{all:#}");
-    let said = rig.run(NODES, &format!("{PROGRAM} status {TARGET}"));
+    let said = rig.ask("status");
     assert!(said.contains("in the kernel: "), "{said}");
 }
 
@@ -301,7 +302,7 @@ fn other_programs_on_an_interface_neither_stop_nor_double_packets() {
     until(&rig, |status| status["nodes"][0]["kernel_path"] == "displaced");
     assert_eq!(programs(&rig), ["3", "0"]);
     flow.passes();
-    let said = rig.run(NODES, &format!("{PROGRAM} status {TARGET}"));
+    let said = rig.ask("status");
     assert!(said.contains("no kernel path"), "{said}");
 }
 
@@ -309,7 +310,7 @@ fn other_programs_on_an_interface_neither_stop_nor_double_packets() {
 fn a_node_without_the_path_says_why_and_forwards() {
     let Some(rig) = rig() else { return };
     let rights = |list| format!("setpriv --bounding-set=-all,+dac_override,{list}");
-    let status = || rig.run(NODES, &format!("{PROGRAM} status --json {TARGET}"));
+    let status = || rig.ask("status --json");
     for (wrapper, setting, state) in [
         // The rights of the systemd unit.
         (rights("+net_raw,+net_admin,+bpf,+perfmon,+ipc_lock"), "", "on"),
@@ -317,9 +318,7 @@ fn a_node_without_the_path_says_why_and_forwards() {
         (String::new(), "kernel-path = false\n", "setting"),
     ] {
         let command = rig.configure(1, "af-packet", FORM);
-        let path = rig.directory.path().join("n1.toml");
-        let text = std::fs::read_to_string(&path).unwrap();
-        std::fs::write(&path, format!("{setting}{text}")).unwrap();
+        rig.edit(1, |text| format!("{setting}{text}"));
         let mut node = rig.start(NODES, &format!("{wrapper} {command}"));
         assert!(status().contains(&format!(r#""kernel_path": "{state}""#)), "{}", status());
         let flow = Flow::open(&rig, SERVERS[0]);
@@ -342,7 +341,7 @@ fn frames_of_other_protocols_are_no_losses() {
     std::fs::write(rig.directory.path().join("lldp.py"), LLDP).unwrap();
     rig.run(CLIENT, "python3 lldp.py");
     let uptime_ms = |status: &serde_json::Value| status["nodes"][0]["uptime_ms"].as_u64();
-    let said = rig.run(NODES, &format!("{PROGRAM} status --json {TARGET}"));
+    let said = rig.ask("status --json");
     let sent_ms = uptime_ms(&serde_json::from_str(&said).unwrap()).unwrap();
     // The node reads the kernel's count once a second.
     until(&rig, |status| uptime_ms(status) > Some(sent_ms + 2500));

@@ -4,7 +4,7 @@
 use crate::cluster::until;
 use crate::gateway::downloads_from;
 use crate::ports::{FORM, SERVERS, TAPS, behind_taps, counters, line_with, with_log};
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, WAIT, can_use};
+use crate::rig::{CLIENT, NODES, Rig, Running, SERVER, WAIT, can_use};
 use nearstate_nf_node::frame::{Burst, FramePool};
 use nearstate_nf_node::port::Port;
 use nearstate_nf_node::port::link::{LinkKind, LinkPort};
@@ -79,8 +79,7 @@ fn a_frame_that_is_too_long_for_the_other_end_holds_up_no_others() {
     assert!(!rig.attempt(CLIENT, "ping -n -c 1 -W 0.1 -s 1350 192.0.2.9").0);
     rig.run(CLIENT, short);
     until(&rig, |status| status["nodes"][0]["counters"]["port_losses"] == 1);
-    let status =
-        rig.run(NODES, &format!("{PROGRAM} status --node 127.0.0.1:7001 --cluster network"));
+    let status = rig.ask("status");
     assert!(status.contains("lost at the port: 1"), "{status}");
 }
 

@@ -1,7 +1,7 @@
 //! A node finds its next hops among Linux hosts: slow ones, many, proxies, and those that fail.
 
 use crate::cluster;
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
+use crate::rig::{CLIENT, NODES, Rig, Running, SERVER, can_use};
 use nearstate_test_rig::node_file;
 use serde_json::{Value, json};
 
@@ -38,7 +38,6 @@ pathlib.Path('/proc/sys/net/ipv4/conf/n1/arp_ignore').write_text('0')
 ";
 
 const ROUTES: &str = r#""default via 192.0.2.9", "default via 2001:db8:2::9""#;
-const STATUS: &str = "status --node 127.0.0.1:7001 --cluster network";
 
 fn rig(pipes: usize) -> Option<Rig> {
     can_use(&["ping", "python3", "sysctl"]).then(|| {
@@ -55,13 +54,13 @@ fn rig(pipes: usize) -> Option<Rig> {
 /// Starts a node with the usual configuration, in which some texts are replaced.
 fn form(rig: &Rig, changes: &[(&str, &str)]) -> Running {
     let command = rig.configure(1, "auto", &node_file::form(1));
-    let path = rig.directory.path().join("n1.toml");
-    let mut text = std::fs::read_to_string(&path).unwrap();
-    for (from, to) in changes {
-        assert!(text.contains(from), "the test replaces nothing: {from}");
-        text = text.replace(from, to);
-    }
-    std::fs::write(&path, text).unwrap();
+    rig.edit(1, |mut text| {
+        for (from, to) in changes {
+            assert!(text.contains(from), "the test replaces nothing: {from}");
+            text = text.replace(from, to);
+        }
+        text
+    });
     let log = std::fs::File::create(rig.directory.path().join("log")).unwrap();
     let mut node = rig.command(NODES, &command);
     node.env("NEARSTATE_LOG", "info").stdout(std::process::Stdio::piped()).stderr(log);
@@ -162,10 +161,9 @@ fn a_silent_gateway_is_passed_over_and_reported_until_it_answers() {
     pings(&rig, &["203.0.113.7"]);
     let silent = json!([{ "side": "outside", "address": "192.0.2.3" }]);
     until(&rig, |node| node["silent_next_hops"] == silent);
-    let said = rig.run(NODES, &format!("{PROGRAM} {STATUS}"));
+    let said = rig.ask("status");
     assert!(said.contains("no answer from next hop 192.0.2.3 (outside)"), "{said}");
-    let explain = STATUS.replacen("status", "explain udp 10.0.0.7:9 203.0.113.7:9", 1);
-    let said = rig.attempt(NODES, &format!("{PROGRAM} {explain}")).1;
+    let said = rig.try_ask("explain udp 10.0.0.7:9 203.0.113.7:9").1;
     assert!(said.contains("the gateway 192.0.2.3 does not answer"), "{said}");
     rig.run(SERVER, "ip addr add 192.0.2.3/32 dev n1");
     let logged = |words: &str| {

@@ -58,9 +58,7 @@ fn one_frame_that_the_kernel_cannot_describe_stops_no_interface() {
     std::fs::write(rig.directory.path().join("guest.py"), GUEST).unwrap();
     let mut guest = rig.start(NODES, "python3 guest.py");
     let command = rig.configure(1, "af-packet", "{ form = { slots = 64, shards = 1 } }");
-    let path = rig.directory.path().join("n1.toml");
-    let text = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(&path, text.replace("inside = \"in1\"", "inside = \"guest\"")).unwrap();
+    rig.edit(1, |text| text.replace("inside = \"in1\"", "inside = \"guest\""));
     let node = rig.start(NODES, &command);
     assert!(node.line.starts_with("ready "), "{}", node.line);
     assert!(guest.outcome(), "it is not answered any more");

@@ -1,7 +1,7 @@
 //! Long frames and several packet threads at each kind of port, and changes of their queues.
 
 use crate::gateway::downloads_from;
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, WAIT, can_use};
+use crate::rig::{CLIENT, NODES, Rig, Running, SERVER, WAIT, can_use};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
@@ -11,8 +11,7 @@ pub(crate) const SERVERS: [&str; 2] = ["192.0.2.9", "[2001:db8:2::9]"];
 pub(crate) const TAPS: &str = r#"kind = "tap", inside = "tap-in1", outside = "tap-out1""#;
 
 pub(crate) fn counters(rig: &Rig) -> Value {
-    let said =
-        rig.run(NODES, &format!("{PROGRAM} status --json --node 127.0.0.1:7001 --cluster network"));
+    let said = rig.ask("status --json");
     serde_json::from_str::<Value>(&said).unwrap()["nodes"][0]["counters"].take()
 }
 
@@ -93,10 +92,7 @@ pub(crate) fn behind_taps(port: &str) -> (Rig, Running) {
     let mut rig = Rig::new(1);
     rig.pipes = 2;
     let command = rig.configure(1, "", FORM);
-    let path = rig.directory.path().join("n1.toml");
-    let text = std::fs::read_to_string(&path).unwrap();
-    let text = text.replace(r#"kind = "", inside = "in1", outside = "out1""#, port);
-    std::fs::write(&path, text).unwrap();
+    rig.edit(1, |text| text.replace(r#"kind = "", inside = "in1", outside = "out1""#, port));
     let node = rig.start(NODES, &command);
     for (number, side) in ["in1", "out1"].into_iter().enumerate() {
         // DPDK gives the kernel's end the node's address, and a bridge would keep such frames.

@@ -58,12 +58,12 @@ fn downloads_complete_through_a_limit_that_the_kernel_path_does_not_bypass() {
     let rig = Rig::new(2);
     let start = |node, start: &str| {
         let command = rig.configure(node, "af-packet", start);
-        let path = rig.directory.path().join(format!("n{node}.toml"));
-        let text = std::fs::read_to_string(&path).unwrap();
-        let text = text.replace(r#"["firewall""#, r#"["rate-limiter", "firewall""#);
         let limit =
             format!("[[chain.rate_limiter.limit]]\nname = 'all'\nrate = '{BITS_PER_S} bps'");
-        std::fs::write(&path, format!("{text}\n{limit}")).unwrap();
+        rig.edit(node, |text| {
+            let text = text.replace(r#"["firewall""#, r#"["rate-limiter", "firewall""#);
+            format!("{text}\n{limit}")
+        });
         rig.start(NODES, &command)
     };
     let _nodes = [start(1, &node_file::form(2)), start(2, &node_file::join("127.0.0.1:7001"))];

@@ -1,11 +1,10 @@
 //! Unusable interfaces. The node reports the cause and a remedy, and leaves nothing behind.
 
 use crate::cluster::until;
+use crate::ports::FORM;
 use crate::rig::{CLIENT, NODES, Rig, Running, can_use};
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
-
-const FORM: &str = "{ form = { slots = 64, shards = 1 } }";
 
 #[test]
 fn unusable_interfaces_are_refused_with_a_remedy() {

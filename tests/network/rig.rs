@@ -28,6 +28,10 @@ pub(crate) const CLIENT: &str = "client";
 pub(crate) const SERVER: &str = "server";
 /// Namespace of all nodes, which communicate over its loopback interface.
 pub(crate) const NODES: &str = "nodes";
+/// The address of the first node, through which the others join.
+pub(crate) const SEED: &str = "127.0.0.1:7001";
+/// The flags that lead a command to the first node.
+pub(crate) const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 /// Leases that outlast the pauses of a busy host. When one lapses, commands find no owner.
 const LONG_LEASES: &str = "timing = { heartbeat-ms = 30, election-min-ms = 500, \
                            election-max-ms = 700, lease-ms = 400 }";
@@ -43,6 +47,11 @@ static RIGS: AtomicU32 = AtomicU32::new(0);
 /// skipped.
 pub(crate) fn can_use(programs: &[&str]) -> bool {
     nearstate_test_needs::root() && nearstate_test_needs::programs(&[&["ip"], programs].concat())
+}
+
+/// Returns the value of `start`: node 1 forms a cluster with so many shards, and others join it.
+pub(crate) fn form_or_join(node: usize, shards: u16) -> String {
+    if node == 1 { node_file::form(shards) } else { node_file::join(SEED) }
 }
 
 /// See the module's text.
@@ -210,6 +219,16 @@ impl Rig {
         (output.status.success(), said(&output))
     }
 
+    /// Runs a command of the program against the first node. It must succeed.
+    pub(crate) fn ask(&self, words: &str) -> String {
+        self.run(NODES, &format!("{PROGRAM} {words} {TARGET}"))
+    }
+
+    /// Runs a command of the program against the first node, as [`Self::attempt`] does.
+    pub(crate) fn try_ask(&self, words: &str) -> (bool, String) {
+        self.attempt(NODES, &format!("{PROGRAM} {words} {TARGET}"))
+    }
+
     /// Starts a program, and waits for its first line. Dropping the result kills the program.
     pub(crate) fn start(&self, host: &str, words: &str) -> Running {
         let child = self.command(host, words).stdout(Stdio::piped()).spawn().unwrap();
@@ -253,6 +272,17 @@ impl Rig {
         std::fs::write(self.directory.path().join(format!("{name}.toml")), config.to_string())
             .unwrap();
         format!("{PROGRAM} node --config {name}.toml")
+    }
+
+    /// Changes the text of a node's configuration file.
+    pub(crate) fn edit(&self, node: usize, change: impl FnOnce(String) -> String) {
+        let file = self.directory.path().join(format!("n{node}.toml"));
+        std::fs::write(&file, change(std::fs::read_to_string(&file).unwrap())).unwrap();
+    }
+
+    /// Replaces the end of a node's configuration file, from `[chain]` on.
+    pub(crate) fn replace_chain(&self, node: usize, tables: &str) {
+        self.edit(node, |text| [text.split_once("[chain]").unwrap().0, tables].concat());
     }
 
     /// Starts a node that forms a cluster.

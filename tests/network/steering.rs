@@ -1,12 +1,11 @@
 //! The steerer's BPF programs on real interfaces.
 
 use crate::ports::line_with;
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
+use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, TARGET, can_use};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufReader, Read};
 use std::process::{ChildStderr, ChildStdout, Stdio};
 
-const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 const PING: &str = "ping -n -c 3 -i 0.2 -W 5 10.66.0.2";
 const ONE_PING: &str = "ping -n -c 1 -W 5 10.66.0.2";
 
@@ -91,7 +90,7 @@ fn a_steerer_without_a_configuration_follows_the_settings_and_loses_no_packet() 
     let apply = |addresses: &str| {
         let changed = config.replace("198.19.0.0/28", addresses);
         std::fs::write(rig.directory.path().join("new.toml"), changed).unwrap();
-        rig.run(NODES, &format!("{PROGRAM} config apply new.toml {TARGET}"));
+        rig.ask("config apply new.toml");
     };
     std::thread::scope(|scope| {
         let pings = scope.spawn(|| rig.run(CLIENT, "ping -nq -c 200 -i 0.005 -W 5 10.66.0.2"));
@@ -107,7 +106,7 @@ fn a_steerer_without_a_configuration_follows_the_settings_and_loses_no_packet() 
     rig.run(CLIENT, PING);
     signal(Signal::CONT);
     apply("198.19.0.0/26");
-    let shown = rig.run(NODES, &format!("{PROGRAM} config show --json {TARGET}"));
+    let shown = rig.ask("config show --json");
     let version = serde_json::from_str::<serde_json::Value>(&shown).unwrap()["version"].as_u64();
     let mut followed = || {
         let line = line_with(&mut steerer.output, "of the settings");

@@ -2,12 +2,11 @@
 
 use crate::cluster::until;
 use crate::ports::{FORM, counters};
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, SERVER, TIMEOUT, WAIT, can_use};
+use crate::rig::{CLIENT, NODES, Rig, SERVER, TIMEOUT, WAIT, can_use};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
-const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 const LAB: &str = "[[router.attachment]]\nname = 'lab'\nzone = 'inside'\ninterface = 'in2'\n\
                    addresses = ['10.0.5.1/24']\n";
 const PROVIDER: &str = "[[router.attachment]]\nname = 'second'\nzone = 'outside'\n\
@@ -20,9 +19,7 @@ const FAR: &str = "203.0.113.9";
 /// Writes the node's configuration with a change, and returns its command.
 fn configure(rig: &Rig, kind: &str, change: impl Fn(String) -> String) -> String {
     let command = rig.configure(1, kind, FORM);
-    let file = rig.directory.path().join("n1.toml");
-    let text = std::fs::read_to_string(&file).unwrap().replace("10.0.0.0/24", "10.0.0.0/16");
-    std::fs::write(file, change(text)).unwrap();
+    rig.edit(1, |text| change(text.replace("10.0.0.0/24", "10.0.0.0/16")));
     command
 }
 
@@ -65,7 +62,7 @@ fn wire_lab(rig: &Rig) {
 fn change_interfaces(rig: &Rig, kind: &str) {
     let reload = |more: &str| {
         configure(rig, kind, |text| text + more);
-        rig.attempt(NODES, &format!("{PROGRAM} reload {TARGET}"))
+        rig.try_ask("reload")
     };
     let (is_good, said) = reload(&LAB.replace("in2", "in9"));
     assert!(!is_good && said.contains("there is no interface `in9`"), "{said}");
@@ -145,9 +142,9 @@ fn new_flows_avoid_the_pool_of_an_uplink_that_is_down() {
         let change = |text| if is_added_later { text } else { both_pools(text) + UPLINKS };
         let _node = rig.start(NODES, &configure(&rig, "auto", |text| change(text) + PROVIDER));
         if is_added_later {
-            let shown = rig.run(NODES, &format!("{PROGRAM} config show {TARGET}"));
+            let shown = rig.ask("config show");
             std::fs::write(rig.directory.path().join("new"), both_pools(shown) + UPLINKS).unwrap();
-            rig.run(NODES, &format!("{PROGRAM} config apply new {TARGET}"));
+            rig.ask("config apply new");
         }
         let until_down = |count: u64| {
             until(&rig, |status| {

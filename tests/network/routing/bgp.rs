@@ -1,8 +1,7 @@
 //! BIRD is the router on both sides of the nodes. They attract their traffic, and learn routes.
 
 use crate::cluster::until_whole;
-use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use};
-use nearstate_test_rig::node_file;
+use crate::rig::{CLIENT, NODES, PROGRAM, Rig, Running, SERVER, can_use, form_or_join};
 use nearstate_test_rig::wait::Wait;
 use rustix::process::{Pid, Signal, kill_process};
 use std::process::Stdio;
@@ -47,13 +46,12 @@ fn start_bird(rig: &Rig, host: &str, [address, network, behind]: [&str; 3]) -> R
 
 /// Writes the configuration of a node with another `[router]`, and returns its command.
 fn configure(rig: &Rig, node: usize, router: &str) -> String {
-    let start = if node == 1 { node_file::form(3) } else { node_file::join("127.0.0.1:7001") };
-    let command = rig.configure(node, "auto", &start);
-    let path = rig.directory.path().join(format!("n{node}.toml"));
-    let mut text = std::fs::read_to_string(&path).unwrap();
-    let old = text.find("[router.inside]").unwrap()..text.find("[chain]").unwrap();
-    text.replace_range(old, &router.replace("NODE", &node.to_string()));
-    std::fs::write(path, text).unwrap();
+    let command = rig.configure(node, "auto", &form_or_join(node, 3));
+    rig.edit(node, |mut text| {
+        let old = text.find("[router.inside]").unwrap()..text.find("[chain]").unwrap();
+        text.replace_range(old, &router.replace("NODE", &node.to_string()));
+        text
+    });
     command
 }
 
@@ -89,7 +87,7 @@ fn routers_follow_nodes_that_start_reload_end_and_die() {
 
     let tagged = ROUTER.replace(r#"["pools"]"#, r#"["pools"], communities = ["65000:7"]"#);
     configure(&rig, 1, &tagged);
-    let said = rig.run(NODES, &format!("{PROGRAM} reload --node 127.0.0.1:7001 --cluster network"));
+    let said = rig.ask("reload");
     assert!(said.contains("router.bgp.peer"), "{said}");
     let birdc = |words: &str| rig.run(SERVER, &format!("birdc -s {SERVER}.ctl {words}"));
     WAIT.until("the community arrives", || birdc("show route all").contains("(65000,7)"));

@@ -3,14 +3,13 @@
 use super::trunk::{connect, switch};
 use crate::ending::Connection;
 use crate::ports::{FORM, counters};
-use crate::rig::{NODES, PROGRAM, Rig, Running, SERVER, TIMEOUT, WAIT, can_use};
+use crate::rig::{NODES, PROGRAM, Rig, Running, SERVER, TARGET, TIMEOUT, WAIT, can_use};
 use nearstate_test_rig::node_file::NodeFile;
 use serde_json::Value;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Instant;
 
-const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 const SERVICE: &str = "192.0.2.9:7000";
 /// Three fragments.
 const LONG_BYTES: usize = 4000;
@@ -116,7 +115,7 @@ fn apply(rig: &Rig, Tenant { name, vlan, outside, .. }: &Tenant, quota: &str, ch
          addresses = ['10.0.0.1/24']\n{outside}{chain}"
     );
     std::fs::write(rig.directory.path().join("tenant.toml"), file).unwrap();
-    rig.run(NODES, &format!("{PROGRAM} tenant apply tenant.toml {TARGET}"));
+    rig.ask("tenant apply tenant.toml");
 }
 
 /// The UDP flows of all hosts, which have the same addresses and ports.
@@ -250,7 +249,7 @@ fn end_resets_only_the_connection_of_its_tenant() {
     let mut open =
         Vec::from(TENANTS.map(|it| (it.name, Connection::open(&rig, it.name, SERVICE, &listener))));
     while let Some((name, connection)) = open.pop() {
-        rig.run(NODES, &format!("{PROGRAM} end --host 10.0.0.2 --tenant {name} {TARGET}"));
+        rig.ask(&format!("end --host 10.0.0.2 --tenant {name}"));
         connection.until_reset();
         open.iter().for_each(|(_, other)| other.talk());
     }
