@@ -6,8 +6,8 @@
 
 use super::line::NO_EPOCH;
 use crate::frame::Mark;
-use crate::router::Router;
 use crate::router::layout::Layout;
+use crate::router::vrf::Vrf;
 use crate::tenant_counts::{KernelAccounts, TenantCounts};
 use core::sync::atomic::Ordering;
 use hashbrown::HashMap;
@@ -28,13 +28,13 @@ pub(super) struct TenantLines {
 }
 
 impl TenantLines {
-    /// Takes over the routes of the tenant's router. Returns whether they have changed.
+    /// Takes over the routes of the tenant's VRF. Returns whether they have changed.
     #[inline]
-    pub(super) fn follow(&mut self, router: &Router) -> bool {
-        let is_new = router.route_changes() != self.route_changes;
+    pub(super) fn follow(&mut self, vrf: &Vrf) -> bool {
+        let is_new = vrf.route_changes() != self.route_changes;
         if is_new {
-            self.route_changes = router.route_changes();
-            self.layout = router.layout_unless_plain().cloned();
+            self.route_changes = vrf.route_changes();
+            self.layout = vrf.layout_unless_plain().cloned();
         }
         is_new
     }
@@ -74,7 +74,7 @@ impl Epochs {
     pub(super) fn follow(
         &mut self,
         tenant: TenantId,
-        router: &Router,
+        vrf: &Vrf,
         counts: &Arc<TenantCounts>,
     ) -> bool {
         let is_known = |it: &TenantLines| it.counts.iter().any(|it| Arc::ptr_eq(it, counts));
@@ -84,7 +84,7 @@ impl Epochs {
         let Some(account) = counts.kernel_account(&self.accounts) else { return false };
         let new = || TenantLines { account, counts: Some(counts.clone()), ..Default::default() };
         let lines = self.further.entry(tenant).or_insert_with(new);
-        if lines.follow(router) || lines.epoch == NO_EPOCH {
+        if lines.follow(vrf) || lines.epoch == NO_EPOCH {
             self.begin(tenant);
         }
         true

@@ -294,10 +294,10 @@ impl FlowWriter {
     /// Takes over what has changed in the routers: tenants, routes, links and neighbours.
     #[inline]
     pub(crate) fn follow(&mut self, router: &mut Router) {
-        if self.epochs.default.follow(router) {
+        if self.epochs.default.follow(&router.own) {
             self.begin_epoch();
         }
-        if let Some(changed) = router.take_changed_neighbours() {
+        if let Some(changed) = router.own.take_changed_neighbours() {
             self.follow_neighbours(router, changed);
         }
         while let Some(tenant) = router.take_changed_tenant() {

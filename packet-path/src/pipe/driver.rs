@@ -385,7 +385,7 @@ impl<S: StateAccess, C: Stages + 'static> Driver<S, C> {
         let Some(router) = &mut self.router else { return };
         // The kernel would lose the packets for a link that is down without a count. With further
         // attachments others may still work, and the router stops only the next hops on that link.
-        let is_cut = router.layout_unless_plain().is_none() && self.port.down() > 0;
+        let is_cut = router.own.layout_unless_plain().is_none() && self.port.down() > 0;
         let end = match is_standby || is_cut {
             true => RoundEnd::Standby,
             false if self.port.is_behind() => RoundEnd::Behind,
@@ -460,12 +460,12 @@ impl<S: StateAccess, C: Stages + 'static> Driver<S, C> {
         pipe.sweep_tenants();
         self.errands.run(&mut Edge { now, router, port: &mut **port, pool, pipe });
         link_follower::follow_links(&**port, router);
-        router.follow(now);
+        router.own.follow(now);
         if !is_standby {
             pipe.refresh_kernel_hops(now, router, pool);
             router.probe_members(now, pool);
             let is_stalled = announcer.is_stalled.load(Ordering::Relaxed);
-            router.set_muted(is_stalled);
+            router.own.set_muted(is_stalled);
             let is_cut_off = is_stalled || announcer.is_cut_off.load(Ordering::Relaxed);
             let is_passable = down == 0 && !is_cut_off;
             links.follow_standing(now, Standing { is_passable, has_link_returned }, router, pool);
@@ -508,7 +508,7 @@ impl<S: StateAccess, C: Stages + 'static> Driver<S, C> {
     #[inline]
     fn talk_to_siblings(&mut self, now: Time, is_standby: bool) -> bool {
         let Some(router) = &mut self.router else { return false };
-        router.set_standby(is_standby);
+        router.own.set_standby(is_standby);
         self.sibling.pass_on(&self.burst);
         self.sibling.hear(now, router, &mut self.pool)
     }

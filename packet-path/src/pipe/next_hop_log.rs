@@ -5,7 +5,7 @@ use crate::router::{NextHop, Router};
 /// Logs each change since the last call.
 #[cold]
 pub(super) fn log_changes(router: &mut Router) {
-    while let Some(NextHop { station, is_silent }) = router.take_next_hop_change() {
+    while let Some(NextHop { station, is_silent }) = router.own.take_next_hop_change() {
         let side = router.layout().name_of(station.attachment);
         let table = if station.attachment.0 < 2 { side } else { "attachment" };
         let next_hop = station.address.ip();

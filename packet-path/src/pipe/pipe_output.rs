@@ -516,7 +516,7 @@ impl Output for PipeOutput<'_> {
         }
         let is_answer = if refused.tells_sender {
             if let Some(router) = &mut router {
-                router.reset_receiver(&frame, self.pool);
+                router.own.reset_receiver(&frame, self.pool);
             }
             reset::answer(&mut frame).unwrap_or_else(|| {
                 router.is_some_and(|router| router.on_rejected(self.now, &mut frame, reason))

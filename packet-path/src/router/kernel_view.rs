@@ -5,6 +5,7 @@ use super::neighbours::{ChangedNeighbours, Lookup, Station};
 use super::{MacAddress, Router};
 use crate::frame::{FramePool, Mark, Wire};
 use crate::packet::ends::Ends;
+use crate::router::Vrf;
 use nearstate_placement::Side;
 use nearstate_store::{Address, TenantId, Time};
 use std::sync::Arc;
@@ -50,9 +51,34 @@ impl Router {
             return self.hop_of_tenant(passage);
         }
         let Passage { wire, side, arrives, leaves, .. } = passage;
-        (self.side_from(wire, arrives)? == side).then(|| self.own_hop(side.opposite(), leaves))?
+        (self.own.side_from(wire, arrives)? == side)
+            .then(|| self.own.own_hop(side.opposite(), leaves))?
     }
 
+    /// Returns the way that packets to a neighbour take now.
+    pub(crate) fn hop_at(&self, neighbour: Neighbour) -> Option<Hop> {
+        match neighbour.router {
+            Mark::CLUSTER => self.own.own_hop_at(neighbour.station),
+            tenant => self.vrf_of(tenant)?.own_hop_at(neighbour.station),
+        }
+    }
+
+    /// Notes that packets went to a neighbour. The router requests its address again if that is
+    /// old.
+    pub(crate) fn note_use(&mut self, now: Time, neighbour: Neighbour, pool: &mut FramePool) {
+        let mut refresh = |router: &mut Vrf| {
+            if let Lookup::Stale(_) = router.neighbours.look_up(now, neighbour.station) {
+                router.refresh(now, neighbour.station, pool);
+            }
+        };
+        match neighbour.router {
+            Mark::CLUSTER => refresh(&mut self.own),
+            tenant => self.with_tenant(tenant, refresh).unwrap_or(()),
+        }
+    }
+}
+
+impl Vrf {
     /// Returns the side from which the pipe gets the packets of a wire of this router, if it does.
     pub(super) fn side_from(&self, wire: Wire, ends: Ends<Address>) -> Option<Side> {
         // The wire comes from a note, and a packet that another node has handed over has none.
@@ -66,14 +92,6 @@ impl Router {
             return None;
         }
         self.own_hop_at(self.choose(side, || ends.source, &ends.destination)?.hop)
-    }
-
-    /// Returns the way that packets to a neighbour take now.
-    pub(crate) fn hop_at(&self, neighbour: Neighbour) -> Option<Hop> {
-        match neighbour.router {
-            Mark::CLUSTER => self.own_hop_at(neighbour.station),
-            tenant => self.tenant_router(tenant)?.own_hop_at(neighbour.station),
-        }
     }
 
     fn own_hop_at(&self, station: Station) -> Option<Hop> {
@@ -104,19 +122,5 @@ impl Router {
     #[inline]
     pub(crate) fn take_changed_neighbours(&mut self) -> Option<ChangedNeighbours> {
         self.neighbours.take_changed()
-    }
-
-    /// Notes that packets went to a neighbour. The router requests its address again if that is
-    /// old.
-    pub(crate) fn note_use(&mut self, now: Time, neighbour: Neighbour, pool: &mut FramePool) {
-        let mut refresh = |router: &mut Self| {
-            if let Lookup::Stale(_) = router.neighbours.look_up(now, neighbour.station) {
-                router.refresh(now, neighbour.station, pool);
-            }
-        };
-        match neighbour.router {
-            Mark::CLUSTER => refresh(self),
-            tenant => self.with_tenant(tenant, refresh).unwrap_or(()),
-        }
     }
 }

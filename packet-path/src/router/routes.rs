@@ -7,8 +7,8 @@ use crate::config::router::RouterSide;
 use crate::frame::AttachmentId;
 use crate::packet::prefix::Prefix;
 use crate::packet::prefix_ranges::PrefixRanges;
-use crate::router::gateways::Reach;
 use crate::router::neighbours::Station;
+use crate::router::vrf::gateways::Reach;
 use nearstate_store::Address;
 
 /// A route of the configuration.

@@ -12,9 +12,13 @@ mod sessions;
 mod siblings;
 mod tenants;
 
-use super::arp::read_neighbour_message;
 use super::neighbours::{Lookup, Station};
+use super::vrf::groups::{self, Groups};
+use super::vrf::presence::Presence;
+use super::vrf::requests;
 use super::*;
+use crate::frame::AttachmentId;
+use crate::nf::topology::Topology;
 use crate::packet;
 use crate::packet::PacketBuilder;
 use crate::packet::ends::Ends;
@@ -22,8 +26,10 @@ use crate::packet::headers::arp::{self, ArpMessage};
 use crate::packet::headers::neighbour::NeighbourMessage;
 use crate::packet::headers::pcp;
 use crate::packet::parsed::{Parsed, Transport};
+use crate::router::vrf::arp::read_neighbour_message;
 use nearstate_store::Endpoint;
 use nearstate_store::pools::spec::BLOCK_PORTS;
+use std::collections::VecDeque;
 
 const CONFIG: &str = r#"
     [inside]
@@ -46,7 +52,7 @@ struct World {
 /// Returns a router without neighbours and without pending requests.
 fn world() -> World {
     let mut world = named("n1");
-    (world.router.gateways, world.router.groups) = Default::default();
+    (world.router.own.gateways, world.router.own.groups) = Default::default();
     world
 }
 
@@ -141,7 +147,7 @@ impl World {
 impl World {
     fn add_neighbour(&mut self, side: Side, address: &str) {
         let station = Station::new(side, end(address).address);
-        self.router.neighbours.learn(self.now, station, HOST, true);
+        self.router.own.neighbours.learn(self.now, station, HOST, true);
     }
 }
 
@@ -280,7 +286,7 @@ fn the_pipe_gets_pcp_requests_only_from_inside() {
         ([false, true], Side::Inside, six, true),
         ([true; 2], Side::Outside, ("192.0.2.9", "192.0.2.2"), false),
     ] {
-        world.router.answers_pcp = answers_pcp;
+        world.router.own.answers_pcp = answers_pcp;
         let (arrival, frame) = world.arrives(side, &asks(from, to));
         let refused = Arrival::Refused(DropReason::ToRouter);
         assert_eq!(arrival, if is_question { Arrival::Question } else { refused }, "{from}");

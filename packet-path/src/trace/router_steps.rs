@@ -7,7 +7,8 @@ use crate::frame::{AttachmentId, Frame, FramePool, Mark};
 use crate::packet::builder::DESTINATION_MAC;
 use crate::packet::headers::ethernet::{EthernetFrame, HEADER_BYTES, MacAddress};
 use crate::router::edge::TracedWay;
-use crate::router::report::NamedRoute;
+use crate::router::vrf::Vrf;
+use crate::router::vrf::report::NamedRoute;
 use crate::router::{Arrival, Output, Router};
 use crate::verdict::DropReason;
 use nearstate_store::{TenantId, Time};
@@ -62,13 +63,13 @@ impl TraceRouter {
 
     /// Chooses the attachment by which a frame arrives, and gives the frame its tag.
     pub(super) fn attach(&self, frame: &mut Frame) -> AttachmentId {
-        self.router.place_on_wire(frame)
+        self.router.own.place_on_wire(frame)
     }
 
     /// Addresses a frame to the router if it is for another station, and returns that station.
     /// Frames that were typed in or captured elsewhere do not contain this router's address.
     pub(super) fn readdress(&self, frame: &mut Frame, on: AttachmentId) -> Option<MacAddress> {
-        readdress(&self.router, frame, on)
+        readdress(&self.router.own, frame, on)
     }
 
     /// Processes a frame that arrives, and changes it to what the chain receives.
@@ -86,7 +87,7 @@ impl TraceRouter {
                 return Arrival::ForPipe;
             }
         } else {
-            self.route = self.router.route_of(&frame);
+            self.route = self.router.own.route_of(&frame);
         }
         let left = self.router.on_leaving(now, (frame, Time(u64::MAX)), &mut self.pool);
         self.edge_drop = left.as_ref().err().and_then(|it| self.router.edge_drop(&it.0, it.1));
@@ -107,7 +108,7 @@ impl TraceRouter {
     }
 }
 
-fn readdress(receiver: &Router, frame: &mut Frame, on: AttachmentId) -> Option<MacAddress> {
+fn readdress(receiver: &Vrf, frame: &mut Frame, on: AttachmentId) -> Option<MacAddress> {
     let router = receiver.interface(on).shared_mac;
     let station = receiver.interface(on).node_mac;
     if frame.as_slice().len() < HEADER_BYTES {

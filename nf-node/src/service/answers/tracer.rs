@@ -17,7 +17,7 @@ use crate::counters::Event;
 use crate::nf::Changes;
 use crate::packet;
 use crate::router::Router;
-use crate::router::report::NamedRoute;
+use crate::router::vrf::report::NamedRoute;
 use crate::service::messages::dry_run;
 use crate::service::messages::live::LiveAnswer;
 use crate::service::messages::refusal::Refusal;

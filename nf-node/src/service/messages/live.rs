@@ -10,7 +10,7 @@ pub use super::functions::{CounterFilter, CounterKey, CounterValue, FlowEnds, No
 pub use super::mapping_filter::{MappingEnds, MappingFilter};
 use super::typed::{ANSWER_TIMEOUT, Declined, TABLE_TIMEOUT, Terms, TypedQuestion};
 pub use super::ways::{PacketWay, ReplicaObstacle, ServedBy, WayCounts};
-use crate::router::refusals::ended::EndedConnection;
+use crate::router::ended::EndedConnection;
 use core::cmp::Reverse;
 use core::time::Duration;
 use nearstate_placement::messages::store_api::{StoreRequest, StoreResponse};

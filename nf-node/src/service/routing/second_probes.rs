@@ -3,7 +3,7 @@
 //! A host may have answered an inexact reset before all nodes knew of the end. Linux then answers
 //! no probe for 500 ms (`tcp_invalid_ratelimit`), and nothing else would make an idle host send.
 
-use crate::router::refusals::ended::EndedConnection;
+use crate::router::ended::EndedConnection;
 use core::time::Duration;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep_until};

@@ -61,7 +61,7 @@ fn the_router_names_a_few_changed_neighbours_once() {
     let mut node = Node::new(Reader::Twin, NAT);
     let mut changes_after = |hosts, mac| {
         introduce_hosts(&mut node, hosts, mac);
-        node.links.router.take_changed_neighbours()
+        node.links.router.own.take_changed_neighbours()
     };
     assert!(changes_after(17, NEW_MAC).is_none(), "new neighbours are no changes");
     assert!(changes_after(17, NEW_MAC).is_none(), "nor is the same address");

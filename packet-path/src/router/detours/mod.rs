@@ -9,11 +9,11 @@
 
 mod table;
 
-use super::presence::Presence;
 use super::{Arrival, Output, Router, messages, return_hop, write_macs};
 use crate::frame::{Frame, FramePool};
 use crate::packet::ends::Ends;
 use crate::packet::headers::ethernet::{EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
+use crate::router::vrf::presence::Presence;
 use nearstate_placement::Side;
 use nearstate_store::Time;
 use std::sync::Arc;
@@ -31,6 +31,14 @@ const FRAME_BYTES_MIN: usize = 60;
 const QUESTION: &[u8] = b"nearstate detour?";
 const ANSWER: &[u8] = b"nearstate detour!";
 const REFUSAL: &[u8] = b"nearstate detour-";
+
+/// Whether a frame of [`TYPE_PROBE`] is a probe, or the answer to one.
+#[cold]
+pub(super) fn is_probe(frame: &Frame) -> bool {
+    let text = &frame.as_slice()[IP_AT..];
+    text.strip_prefix(QUESTION).is_some_and(|rest| rest.len() >= size_of::<u16>())
+        || [ANSWER, REFUSAL].iter().any(|it| text.starts_with(it))
+}
 
 impl Router {
     /// Lets the router take part in detours.
@@ -56,7 +64,7 @@ impl Router {
     /// Whether a frame that has arrived may take a detour. Members probe only inside and outside.
     #[inline]
     pub(crate) fn may_detour(&self, frame: &Frame) -> bool {
-        self.interface_of(frame).id == frame.side.into()
+        self.own.interface_of(frame).id == frame.side.into()
     }
 
     /// Whether an answer would return to a member. It must then take the route to the real sender.
@@ -82,21 +90,21 @@ impl Router {
             return;
         }
         for member in table.members() {
-            let Some(mut frame) = self.take_frame(member.side, pool) else { return };
+            let Some(mut frame) = self.own.take_frame(member.side, pool) else { return };
             self.write_question(&mut frame, member.mac);
-            self.output.push_back(Output::Send(frame, Time(u64::MAX)));
+            self.own.output.push_back(Output::Send(frame, Time(u64::MAX)));
         }
     }
 
     /// Returns the addresses that only this node has, inside and outside.
     pub fn own_macs(&self) -> [Option<MacAddress>; 2] {
-        let own = |side| (!self.interface(side).has_one_mac()).then(|| self.station(side));
+        let own = |side| (!self.own.interface(side).has_one_mac()).then(|| self.station(side));
         [Side::Inside, Side::Outside].map(own)
     }
 
     /// Fills the link's MTU, because a segment with a smaller one would drop only long frames.
     fn write_question(&self, frame: &mut Frame, destination: MacAddress) {
-        let mtu = u16::try_from(self.interface(frame.side).mtu).unwrap_or(u16::MAX);
+        let mtu = u16::try_from(self.own.interface(frame.side).mtu).unwrap_or(u16::MAX);
         frame.len = (IP_AT + usize::from(mtu)).min(frame.bytes.len()) as u16;
         self.write_probe(frame, destination, QUESTION);
         frame.bytes[IP_AT + QUESTION.len()..][..2].copy_from_slice(&mtu.to_be_bytes());
@@ -115,9 +123,6 @@ impl Router {
         let text = &frame.as_slice()[IP_AT..];
         let asked_mtu = text.strip_prefix(QUESTION).and_then(|rest| rest.first_chunk().copied());
         let is_answer = text.starts_with(ANSWER);
-        if asked_mtu.is_none() && !is_answer && !text.starts_with(REFUSAL) {
-            return Arrival::ForPipe;
-        }
         let Some(table) = self.detours().filter(|_| self.is_detoured(frame)) else {
             return Arrival::Taken;
         };
@@ -126,8 +131,8 @@ impl Router {
             table.note_answer(is_answer.then_some(now), MemberAddress { side: frame.side, mac });
             return Arrival::Taken;
         };
-        let accepts = self.presence == Presence::Visible
-            && usize::from(asked_mtu) <= self.interface(frame.side).mtu;
+        let accepts = self.own.presence == Presence::Visible
+            && usize::from(asked_mtu) <= self.own.interface(frame.side).mtu;
         frame.len = FRAME_BYTES_MIN as u16;
         self.write_probe(frame, mac, if accepts { ANSWER } else { REFUSAL });
         Arrival::Answered

@@ -11,11 +11,11 @@ use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_A
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
 use crate::packet::headers::ipv6;
 use crate::packet::parsed::Transport;
-use crate::router::choice::Scope;
 use crate::router::errors::IcmpError;
 use crate::router::interface::Interface;
 use crate::router::tenants::Probes;
-use crate::router::{Arrival, Router, destination, is_link_local, messages, source};
+use crate::router::vrf::choice::Scope;
+use crate::router::{Arrival, Vrf, destination, is_link_local, messages, source};
 use crate::tenant_counts::TenantCounts;
 use crate::verdict::DropReason;
 use core::net::IpAddr;
@@ -98,7 +98,7 @@ pub(super) fn check_header(frame: &mut Frame) -> Result<IpAddr, DropReason> {
     Ok(to)
 }
 
-impl Router {
+impl Vrf {
     /// Admits a packet that this router has passed from one of its attachments.
     #[inline(always)]
     pub(in crate::router) fn admit_from_wire(
@@ -191,7 +191,7 @@ impl Router {
     ) -> Option<Result<Admitted, Refusal>> {
         let error = match packet::parse(frame.as_slice()) {
             Ok(parsed) if parsed.transport == (Transport::Echo { request: true }) => {
-                messages::answer_echo(frame, &parsed, self.mac(Side::Inside));
+                messages::answer_echo(frame, &parsed, self.interface(Side::Inside).shared_mac);
                 frame.skip_chain();
                 return Some(Ok(Admitted::Answer));
             }

@@ -14,10 +14,11 @@ use crate::packet::headers::ethernet::HEADER_BYTES as IP_AT;
 use crate::packet::headers::mpls::{self, ENTRY_BYTES, Entry};
 use crate::packet::headers::{ipv4, ipv6};
 use crate::packet::mss;
+use crate::router::Vrf;
 use crate::router::errors::IcmpError;
 use crate::router::interface::IPV4_MTU_MIN;
-use crate::router::leaving::{Left, length};
 use crate::router::neighbours::Station;
+use crate::router::vrf::leaving::{Left, length};
 use crate::router::{Router, destination, write_macs};
 use crate::verdict::DropReason;
 use core::net::Ipv4Addr;
@@ -36,11 +37,11 @@ struct Path {
 impl Router {
     /// Returns the route of a customer's packet, unless only the customer's router decides.
     #[inline(always)]
-    pub(super) fn way_of(&self, customer: &Self, side: Side, to: &Address) -> Option<Found<Way>> {
+    pub(super) fn way_of(&self, customer: &Vrf, side: Side, to: &Address) -> Option<Found<Way>> {
         let may_go_far = side == Side::Outside && customer.is_outside(side, || *to);
         let is_usable = |way| match way {
             Way::Remote { edge, .. } => {
-                let is_alive = |it: Transport| !self.gateways.is_dead(it.hop);
+                let is_alive = |it: Transport| !self.own.gateways.is_dead(it.hop);
                 may_go_far && self.transport_to(edge).is_some_and(is_alive)
             }
             Way::Table(_) => may_go_far,
@@ -61,7 +62,7 @@ impl Router {
         pool: &mut FramePool,
     ) -> Left {
         let (mark, to) = (frame.mark(), destination(&frame));
-        let Some(customer) = self.tenant_router(mark.tenant) else {
+        let Some(customer) = self.vrf_of(mark.tenant) else {
             return Err((frame, DropReason::NoRoute));
         };
         let hop = match self.way_of(customer, frame.side, &to).map(|found| found.via) {
@@ -91,7 +92,7 @@ impl Router {
         pool: &mut FramePool,
     ) -> Left {
         let id = packet.0.mark().tenant;
-        let Some(customer) = self.tenant_router_mut(id) else {
+        let Some(customer) = self.vrf_of_mut(id) else {
             return Err((packet.0, DropReason::NoRoute));
         };
         let left = match hop {
@@ -102,11 +103,6 @@ impl Router {
             self.with_tenant(id, |_| {});
         }
         left
-    }
-
-    #[inline(never)]
-    fn leave_by_routes(&mut self, now: Time, packet: (Frame, Time), pool: &mut FramePool) -> Left {
-        self.on_own_leaving(now, packet, pool)
     }
 
     #[inline(always)]
@@ -122,7 +118,7 @@ impl Router {
             let reason = frame.note_drop(EdgeDrop::NoTransport);
             return Err(self.report_to_customer(now, frame, IcmpError::NoRoute, reason, pool));
         };
-        let interface = self.interface(transport.hop.attachment);
+        let interface = self.own.interface(transport.hop.attachment);
         let labels_bytes = ENTRY_BYTES + transport.label.map_or(0, |_| ENTRY_BYTES);
         let mtu = (interface.mtu - labels_bytes).min(interface.longest_for(&frame));
         let (bytes, path) = (length(&frame).0, Path { transport, label });
@@ -131,31 +127,7 @@ impl Router {
         if bytes > mtu {
             return self.cut_for_core(now, (frame, valid_until), path, mtu.max(IPV4_MTU_MIN), pool);
         }
-        self.push_labels(now, frame, path, pool)
-    }
-
-    #[inline(always)]
-    fn push_labels(
-        &mut self,
-        now: Time,
-        mut frame: Frame,
-        path: Path,
-        pool: &mut FramePool,
-    ) -> Left {
-        let Path { transport: Transport { hop, label: top }, label } = path;
-        let is_v4 = frame.bytes[IP_AT] >> 4 == 4;
-        let ttl =
-            frame.bytes[IP_AT + if is_v4 { ipv4::field::TTL } else { ipv6::field::HOP_LIMIT }];
-        let top = top.map(|label| Entry { label, is_bottom: false, ttl: u8::MAX });
-        if let Err(reason) = mpls::push(&mut frame, top, Entry { label, is_bottom: true, ttl }) {
-            return Err((frame, reason));
-        }
-        let Some(mac) = self.mac_of(now, hop, pool) else {
-            return self.wait_for_neighbour(now, hop, frame, pool).map(|()| None);
-        };
-        write_macs(&mut frame, self.interface(hop.attachment).shared_mac, mac);
-        self.direct(&mut frame, hop.attachment);
-        Ok(Some(frame))
+        self.own.push_labels(now, frame, path, pool)
     }
 
     /// Fragments a packet that would exceed the MTU with its labels, or tells its sender.
@@ -170,11 +142,11 @@ impl Router {
     ) -> Left {
         match length(&frame) {
             (bytes, _) if bytes <= mtu => Err((frame, DropReason::TooBig)),
-            (_, true) => self.leave_in_fragments(
+            (_, true) => self.own.leave_in_fragments(
                 (frame, valid_until),
                 mtu,
                 pool,
-                |router, fragment, pool| router.push_labels(now, fragment, path, pool),
+                |vrf, fragment, pool| vrf.push_labels(now, fragment, path, pool),
             ),
             (_, false) => {
                 let error = IcmpError::TooBig(mtu);
@@ -187,7 +159,7 @@ impl Router {
     #[inline(always)]
     pub(super) fn clamp_mss_of(&self, id: TenantId, frame: &mut Frame, longest: usize) {
         if mss::may_be_syn(&frame.as_slice()[IP_AT..])
-            && let Some(customer) = self.tenant_router(id).filter(|it| it.layout.clamps_mss)
+            && let Some(customer) = self.vrf_of(id).filter(|it| it.layout.clamps_mss)
         {
             let longest = longest.min(customer.interface(Side::Inside).mtu);
             mss::clamp(&mut frame.as_mut_slice()[IP_AT..], longest);
@@ -232,6 +204,37 @@ impl Router {
                 return Err((frame, reason));
             }
         }
-        self.pass_to_pipe(frame).map(|()| None)
+        self.own.pass_to_pipe(frame).map(|()| None)
+    }
+}
+
+impl Vrf {
+    #[inline(always)]
+    fn push_labels(
+        &mut self,
+        now: Time,
+        mut frame: Frame,
+        path: Path,
+        pool: &mut FramePool,
+    ) -> Left {
+        let Path { transport: Transport { hop, label: top }, label } = path;
+        let is_v4 = frame.bytes[IP_AT] >> 4 == 4;
+        let ttl =
+            frame.bytes[IP_AT + if is_v4 { ipv4::field::TTL } else { ipv6::field::HOP_LIMIT }];
+        let top = top.map(|label| Entry { label, is_bottom: false, ttl: u8::MAX });
+        if let Err(reason) = mpls::push(&mut frame, top, Entry { label, is_bottom: true, ttl }) {
+            return Err((frame, reason));
+        }
+        let Some(mac) = self.mac_of(now, hop, pool) else {
+            return self.wait_for_neighbour(now, hop, frame, pool).map(|()| None);
+        };
+        write_macs(&mut frame, self.interface(hop.attachment).shared_mac, mac);
+        self.direct(&mut frame, hop.attachment);
+        Ok(Some(frame))
+    }
+
+    #[inline(never)]
+    fn leave_by_routes(&mut self, now: Time, packet: (Frame, Time), pool: &mut FramePool) -> Left {
+        self.on_own_leaving(now, packet, pool)
     }
 }

@@ -5,9 +5,9 @@ use crate::edge_drop::EdgeDrop;
 use crate::frame::{Frame, Mark};
 use crate::packet::headers::ethernet::{self, HEADER_BYTES as IP_AT};
 use crate::packet::headers::mpls::{self, ENTRY_BYTES, Entry};
+use crate::router::Vrf;
 use crate::router::{Arrival, Router};
 use crate::verdict::DropReason;
-use nearstate_placement::Side;
 use nearstate_routing::edge::{Forwarding, Label, TableId};
 use nearstate_store::{TenantId, Time};
 
@@ -51,21 +51,10 @@ impl Stack {
 }
 
 impl Router {
-    /// Processes a frame with labels. Without an edge the pipe drops it, as all that is not IP.
+    /// Processes a frame with labels that has come from the core.
     #[inline(never)]
-    pub(in crate::router) fn on_labelled(
-        &mut self,
-        now: Time,
-        frame: &mut Frame,
-        is_group: bool,
-    ) -> Arrival {
-        let Some(edge) = &self.edge else { return Arrival::ForPipe };
-        if self.tenant != Mark::CLUSTER || frame.side != Side::Outside {
-            return Arrival::Dropped(frame.note_drop(EdgeDrop::LabelledInside));
-        }
-        if is_group {
-            return Arrival::Dropped(DropReason::NotRouted);
-        }
+    pub(in crate::router) fn on_labelled(&mut self, now: Time, frame: &mut Frame) -> Arrival {
+        let Some(edge) = &self.own.edge else { return Arrival::ForPipe };
         let stack = match Stack::read(frame, &edge.forwarding) {
             Ok(stack) => stack,
             Err(why) => return Arrival::Dropped(frame.note_drop(why)),
@@ -75,7 +64,7 @@ impl Router {
             return self.on_unlabelled(now, frame);
         }
         // The answers to the packet will need two labels on this link.
-        let longest = self.interface_of(frame).mtu - 2 * ENTRY_BYTES;
+        let longest = self.own.interface_of(frame).mtu - 2 * ENTRY_BYTES;
         let id = TenantId(stack.table.0);
         match self.enter_from_vpn(now, id, frame, Some(stack.bottom.ttl)) {
             Ok(Admitted::Packet) => {
@@ -89,7 +78,8 @@ impl Router {
 
     #[cold]
     fn on_unlabelled(&mut self, now: Time, frame: &mut Frame) -> Arrival {
-        self.on_attached(now, frame)
+        let received = self.own.on_attached(now, frame);
+        self.take_rest(now, received, frame)
     }
 
     /// Marks a packet from the VPN for a customer, if that one may get it.
@@ -119,7 +109,7 @@ impl Router {
         frame: &mut Frame,
         refusal: Refusal,
     ) -> Arrival {
-        let refuse = |router: &mut Self| {
+        let refuse = |router: &mut Vrf| {
             router.note_any_attachment(frame);
             frame.skip_chain();
             router.refuse(now, frame, refusal)

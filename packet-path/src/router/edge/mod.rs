@@ -23,10 +23,11 @@ pub use lanes::SessionLanes;
 pub(crate) use report::TracedWay;
 pub(super) use transports::Transports;
 
-use super::choice::{Choice, Origin, OutOfScope, Scope};
 use super::neighbours::Station;
 use super::{Router, destination};
 use crate::frame::Frame;
+use crate::router::Vrf;
+use crate::router::vrf::choice::{Choice, Origin, OutOfScope, Scope};
 use core::net::IpAddr;
 use nearstate_routing::Fib;
 use nearstate_routing::edge::{Forwarding, TableId, Way};
@@ -50,7 +51,7 @@ impl Router {
         forwarding: Arc<Forwarding>,
         lanes: Arc<SessionLanes>,
     ) -> Option<Arc<Forwarding>> {
-        let before = self.edge.as_ref().map(|link| link.forwarding.clone());
+        let before = self.own.edge.as_ref().map(|link| link.forwarding.clone());
         self.link_all_to_edge(&EdgeLink { forwarding, lanes: Some(lanes) });
         before
     }
@@ -62,10 +63,20 @@ impl Router {
 
     fn link_all_to_edge(&mut self, link: &EdgeLink) {
         self.transports.renew();
-        self.link_to_edge(Some(link));
+        self.own.link_to_edge(Some(link));
         self.tell_tenants(|router| router.link_to_edge(Some(link)));
     }
 
+    /// Starts to load the route of a customer's packet.
+    #[inline(always)]
+    pub(crate) fn prefetch_for_customer(&self, frame: &Frame) {
+        if let Some(customer) = self.vrf_of(frame.mark().tenant) {
+            customer.prefetch_way(destination(frame).ip());
+        }
+    }
+}
+
+impl Vrf {
     /// Keeps the link, unless this is the router of a tenant without a table.
     pub(super) fn link_to_edge(&mut self, link: Option<&EdgeLink>) {
         let before = (self.table().is_some(), self.loopback);
@@ -102,14 +113,6 @@ impl Router {
     fn prefetch_root(&self, to: IpAddr) {
         if let (IpAddr::V4(to), Some(table)) = (to, self.table()) {
             table.prepare_root(to, prefetch_value);
-        }
-    }
-
-    /// Starts to load the route of a customer's packet.
-    #[inline(always)]
-    pub(crate) fn prefetch_for_customer(&self, frame: &Frame) {
-        if let Some(customer) = self.tenant_router(frame.mark().tenant) {
-            customer.prefetch_way(destination(frame).ip());
         }
     }
 

@@ -5,7 +5,8 @@ use crate::frame::{Frame, Mark};
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::headers::mpls::{self, Entry};
 use crate::packet::prefix::Prefix;
-use crate::router::report::NamedRoute;
+use crate::router::Vrf;
+use crate::router::vrf::report::NamedRoute;
 use crate::router::{Router, destination};
 use core::net::Ipv4Addr;
 use nearstate_placement::Side;
@@ -27,13 +28,13 @@ pub(crate) enum TracedWay {
 impl Router {
     /// Returns the tables of the edge.
     pub fn forwarding(&self) -> Option<Arc<Forwarding>> {
-        self.edge.as_ref().map(|edge| edge.forwarding.clone())
+        self.own.edge.as_ref().map(|edge| edge.forwarding.clone())
     }
 
     /// Returns the router of the wires by which a tenant's packets come from a side.
-    pub(crate) fn receiver_of(&self, tenant: TenantId, side: Side) -> &Self {
-        let own = self.tenant_router(tenant);
-        own.filter(|it| side == Side::Inside || it.layout.has_outside()).unwrap_or(self)
+    pub(crate) fn receiver_of(&self, tenant: TenantId, side: Side) -> &Vrf {
+        let own = self.vrf_of(tenant);
+        own.filter(|it| side == Side::Inside || it.layout.has_outside()).unwrap_or(&self.own)
     }
 
     /// Gives a traced IP packet from outside the label of its customer, as another edge does.
@@ -50,10 +51,10 @@ impl Router {
     /// Removes the tag and the labels of a traced frame, as far as the router would. Returns the
     /// last label.
     pub(crate) fn unwrap_for_trace(&self, frame: &mut Frame) -> Option<Label> {
-        if self.wire_of(frame).1.is_some() {
-            crate::router::wire::remove_tag(frame);
+        if self.own.wire_of(frame).1.is_some() {
+            crate::router::vrf::wire::remove_tag(frame);
         }
-        let edge = self.edge.as_ref().filter(|_| usize::from(frame.len) >= IP_AT)?;
+        let edge = self.own.edge.as_ref().filter(|_| usize::from(frame.len) >= IP_AT)?;
         let stack = mpls::is_labelled(frame).then(|| Stack::read(frame, &edge.forwarding))?.ok()?;
         stack.pop(frame);
         Some(stack.bottom.label)
@@ -61,7 +62,7 @@ impl Router {
 
     /// Describes what a tenant's access list says about an IP packet, if it has one.
     pub(crate) fn rule_for_trace(&self, tenant: TenantId, frame: &Frame) -> Option<String> {
-        let list = self.tenant_router(tenant)?.treatment.access_list.as_ref()?;
+        let list = self.vrf_of(tenant)?.treatment.access_list.as_ref()?;
         let mut copy = Frame::new();
         copy.copy_from(frame.as_slice()).ok()?;
         super::admission::check_header(&mut copy).ok()?;
@@ -72,10 +73,12 @@ impl Router {
     /// Returns the way of a marked packet that leaves the chain.
     pub(crate) fn way_for_trace(&self, frame: &Frame) -> Option<TracedWay> {
         let (Mark { tenant, skips_chain, .. }, to) = (frame.mark(), destination(frame));
-        let customer = self.tenant_router(tenant)?;
+        let customer = self.vrf_of(tenant)?;
         if !customer.treatment.has_vpn {
             let is_own_wire = self.tenant_towards(frame, destination).is_some();
-            return if is_own_wire { customer } else { self }.route_of(frame).map(TracedWay::Near);
+            return if is_own_wire { customer } else { &self.own }
+                .route_of(frame)
+                .map(TracedWay::Near);
         }
         let found = self.way_of(customer, frame.side, &to);
         let prefix = found.and_then(|it| Prefix::around(to.ip(), it.length).ok());
@@ -83,7 +86,7 @@ impl Router {
             Some((Way::Remote { edge, label }, prefix)) => {
                 let transport = self.transport_to(edge);
                 let labels = transport.and_then(|it| it.label).into_iter().chain([label]).collect();
-                let hop = transport.map(|it| self.name_learned(prefix, it.hop));
+                let hop = transport.map(|it| self.own.name_learned(prefix, it.hop));
                 Some(TracedWay::Far { prefix, edge, labels, hop })
             }
             Some((Way::Table(table), prefix)) => {

@@ -9,11 +9,12 @@ use crate::frame::{BURST_MAX, Frame, FramePool, Mark};
 use crate::packet;
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
 use crate::packet::parsed::{Parsed, Transport};
-use crate::router::choice::Origin;
-use crate::router::gateways::FAILOVER_CHECK_MS;
+use crate::router::Vrf;
 use crate::router::interface::Interface;
 use crate::router::neighbours::Station;
 use crate::router::tenants::ip_bytes;
+use crate::router::vrf::choice::Origin;
+use crate::router::vrf::gateways::FAILOVER_CHECK_MS;
 use crate::router::{
     Arrival, Output, Role, Router, destination, is_neighbour_message, messages, return_hop, source,
     write_macs,
@@ -40,6 +41,38 @@ fn has_session_port(parsed: &Parsed) -> bool {
 }
 
 impl Router {
+    /// Whether packets of the edge wait for this router.
+    #[inline]
+    pub(in crate::router) fn has_edge_packets(&self) -> bool {
+        let lanes = self.own.edge.as_ref().and_then(|edge| edge.lanes.as_ref());
+        lanes.is_some_and(|it| self.own.role == Role::First && it.has_outgoing())
+    }
+
+    /// Sends the packets of the edge, each by the router of its table.
+    pub(in crate::router) fn send_edge_packets(&mut self, now: Time, pool: &mut FramePool) {
+        let edge = self.own.edge.as_ref().filter(|_| self.has_edge_packets());
+        let Some(lanes) = edge.and_then(|edge| edge.lanes.clone()) else { return };
+        for _ in 0..BURST_MAX {
+            let has_sent = self.own.has_room(pool)
+                && lanes.lanes.take_outgoing(|parcel| {
+                    let mut send = |it: &mut Vrf| {
+                        if it.send_session(now, &parcel.packet, pool) == Some(Stranded) {
+                            lanes.strand(parcel.party, &parcel.packet);
+                        }
+                    };
+                    match parcel.party {
+                        TableId::OWN => send(&mut self.own),
+                        TableId(id) => self.with_tenant(TenantId(id), send).unwrap_or(()),
+                    }
+                });
+            if !has_sent {
+                return;
+            }
+        }
+    }
+}
+
+impl Vrf {
     /// Takes a verified packet from an attachment, if it belongs to a session of this table.
     pub(in crate::router) fn on_edge_packet(
         &self,
@@ -78,7 +111,7 @@ impl Router {
     pub(in crate::router) fn on_beyond_quota(&mut self, now: Time, frame: &mut Frame) -> Arrival {
         let has_probes = self.treatment.probes.is_some();
         if (self.edge.is_some() || has_probes) && is_neighbour_message(frame.as_slice()) {
-            return match self.on_attached(now, frame) {
+            return match self.on_attached(now, frame).alone() {
                 Arrival::ForPipe => Arrival::Dropped(DropReason::QuotaReached),
                 arrival => arrival,
             };
@@ -113,37 +146,6 @@ impl Router {
         }
         return_hop(frame);
         self.on_edge_packet(frame, &parsed).unwrap_or(Arrival::Taken)
-    }
-
-    /// Whether packets of the edge wait for this router.
-    #[inline]
-    pub(in crate::router) fn has_edge_packets(&self) -> bool {
-        let is_sender = || self.role == Role::First && self.tenant == Mark::CLUSTER;
-        let lanes = self.edge.as_ref().and_then(|edge| edge.lanes.as_ref());
-        lanes.is_some_and(|it| is_sender() && it.has_outgoing())
-    }
-
-    /// Sends the packets of the edge, each by the router of its table.
-    pub(in crate::router) fn send_edge_packets(&mut self, now: Time, pool: &mut FramePool) {
-        let edge = self.edge.as_ref().filter(|_| self.has_edge_packets());
-        let Some(lanes) = edge.and_then(|edge| edge.lanes.clone()) else { return };
-        for _ in 0..BURST_MAX {
-            let has_sent = self.has_room(pool)
-                && lanes.lanes.take_outgoing(|parcel| {
-                    let mut send = |it: &mut Self| {
-                        if it.send_session(now, &parcel.packet, pool) == Some(Stranded) {
-                            lanes.strand(parcel.party, &parcel.packet);
-                        }
-                    };
-                    match parcel.party {
-                        TableId::OWN => send(self),
-                        TableId(id) => self.with_tenant(TenantId(id), send).unwrap_or(()),
-                    }
-                });
-            if !has_sent {
-                return;
-            }
-        }
     }
 
     fn send_session(&mut self, now: Time, packet: &[u8], pool: &mut FramePool) -> Option<Stranded> {

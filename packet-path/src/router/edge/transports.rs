@@ -59,7 +59,7 @@ impl Router {
 
     #[inline(always)]
     fn transport_changes(&self) -> Option<u64> {
-        Some(self.edge.as_ref()?.forwarding.transports().changes() + self.route_changes)
+        Some(self.own.edge.as_ref()?.forwarding.transports().changes() + self.own.route_changes)
     }
 
     #[inline(always)]
@@ -81,12 +81,12 @@ impl Router {
     fn find_transport(&self, edge: Ipv4Addr) -> Option<Transport> {
         let of = |way| {
             let Way::Core { via, label } = way else { return None };
-            let hop = self.layout.routes.station_of(via.into())?;
-            let interface = self.interface(hop.attachment);
+            let hop = self.own.layout.routes.station_of(via.into())?;
+            let interface = self.own.interface(hop.attachment);
             let is_open = interface.side == Some(Side::Outside) && !interface.is_down;
             is_open.then_some(Transport { hop, label })
         };
-        let is_usable = |way| of(way).is_some_and(|it| !self.gateways.is_dead(it.hop));
-        of(self.edge.as_ref()?.forwarding.transports().look_up(edge.into(), is_usable)?.via)
+        let is_usable = |way| of(way).is_some_and(|it| !self.own.gateways.is_dead(it.hop));
+        of(self.own.edge.as_ref()?.forwarding.transports().look_up(edge.into(), is_usable)?.via)
     }
 }

@@ -3,11 +3,11 @@
 use super::{Attachment, Board, Gateway, Layout, Link, Own, UNTAGGED};
 use crate::config::router::{LinkName, Named, PortNames, RouterConfig, further_macs, node_mac};
 use crate::frame::{AttachmentId, LinkNumber};
-use crate::router::advertising::Advertisement;
 use crate::router::link_local;
 use crate::router::neighbours::Station;
 use crate::router::peers::Exchange;
 use crate::router::routes::Routes;
+use crate::router::vrf::advertising::Advertisement;
 use nearstate_placement::Side;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -12,8 +12,6 @@ mod of_tenant;
 pub use board::{BfdStanding, Board, Conflict, GatewayStatus, UnknownVlan};
 pub use build::LayoutParts;
 
-use super::advertising::Advertisement;
-use super::gateways::NextHop;
 use super::neighbours::Station;
 use super::peers::{BfdEnds, Exchange};
 use super::routes::Routes;
@@ -22,6 +20,8 @@ use crate::frame::{AttachmentId, LINKS_MAX, LinkNumber, Wire};
 use crate::nf::topology::{INSIDE, Topology};
 use crate::packet::headers::ethernet::MacAddress;
 use crate::packet::prefix::Prefix;
+use crate::router::vrf::advertising::Advertisement;
+use crate::router::vrf::gateways::NextHop;
 use nearstate_routing::bfd;
 use nearstate_store::Address;
 use std::collections::BTreeSet;

@@ -5,7 +5,7 @@ use super::{Attachment, Layout, Link};
 use crate::config::router::{LinkName, Named, RouterConfig};
 use crate::frame::{AttachmentId, LinkNumber};
 use crate::nf::topology::{INSIDE, OUTSIDE};
-use crate::router::advertising::Advertisement;
+use crate::router::vrf::advertising::Advertisement;
 use nearstate_placement::Side;
 
 impl Layout {

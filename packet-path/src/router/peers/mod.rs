@@ -13,7 +13,7 @@ pub(super) use lanes::{LaneRoom, Lanes};
 pub(super) use sessions::Sessions;
 
 use super::neighbours::Station;
-use super::{Arrival, Output, Role, Router, messages};
+use super::{Arrival, Output, Role, Vrf, messages};
 use crate::frame::{BURST_MAX, Frame, FramePool};
 use crate::packet::ends::Ends;
 use crate::packet::headers::ethernet;
@@ -23,7 +23,7 @@ use crate::packet::{self, Verify};
 use crate::verdict::DropReason;
 use core::net::IpAddr;
 use nearstate_routing::{Instant, bfd};
-use nearstate_store::{TenantId, Time};
+use nearstate_store::Time;
 use serde::{Deserialize, Serialize};
 
 const BGP_PORT: u16 = 179;
@@ -39,7 +39,7 @@ pub struct BfdEnds {
     pub(crate) discriminators: bfd::Discriminators,
 }
 
-impl Router {
+impl Vrf {
     /// Takes a packet of BGP, BFD or a health check. Returns `None` for all others.
     #[cold]
     pub(crate) fn on_session_packet(&mut self, now: Time, frame: &mut Frame) -> Option<Arrival> {
@@ -69,19 +69,6 @@ impl Router {
             }
             _ => None,
         }
-    }
-
-    /// Takes a segment behind one that this router has taken, or the router of a tenant.
-    pub(crate) fn on_further_segment(
-        &mut self,
-        now: Time,
-        tenant: Option<TenantId>,
-        frame: &mut Frame,
-    ) {
-        match tenant {
-            Some(id) => self.with_tenant(id, |it| it.on_session_packet(now, frame)).flatten(),
-            None => self.on_session_packet(now, frame),
-        };
     }
 
     /// Only the first router has sessions. It gets copies of the packets of the other threads.
@@ -131,14 +118,11 @@ impl Router {
         is_sent
     }
 
-    /// Returns when to call [`Router::serve_peers`].
+    /// Returns when to call [`Vrf::serve_peers`].
     #[inline]
     pub(super) fn peers_due(&self) -> Option<Time> {
         let exchange = self.layout.exchange.as_ref().filter(|_| self.role == Role::First);
-        if exchange.is_some_and(|it| it.lanes.has_outgoing())
-            || self.has_edge_packets()
-            || self.waiting_probes().is_some()
-        {
+        if exchange.is_some_and(|it| it.lanes.has_outgoing()) {
             return Some(Time(0));
         }
         self.sessions.next_deadline().map(|at| Time(at.0))

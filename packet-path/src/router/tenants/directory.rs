@@ -85,7 +85,7 @@ impl Directory {
 
     /// Returns the tenant that has an address on the cluster's outside.
     #[inline]
-    pub(super) fn tenant_of(&self, address: &Address) -> Option<TenantId> {
+    pub(in crate::router) fn tenant_of(&self, address: &Address) -> Option<TenantId> {
         let listed = address.ipv4().and_then(|it| self.listed.get(&it.to_bits()));
         if listed.is_some() || self.of_ranges.is_empty() {
             return listed.copied();

@@ -1,11 +1,7 @@
-//! The routers of tenants, behind the node's own one.
+//! The VRFs of further tenants, beside that of `default`.
 //!
-//! A tenant has a whole router: attachments, routes, neighbours and limits of ICMP errors. So equal
-//! addresses of two tenants never meet. A tenant without an outside VLAN uses the outside of the
-//! node's router, where its external addresses name it.
-//!
-//! The node's router is the only one that a driver calls. It passes each frame on by its
-//! `Mark`, and takes all outputs into its own queue.
+//! A tenant without an outside VLAN uses the outside of `default`, where its external addresses
+//! name it. The router passes each frame on by its `Mark`, and takes all outputs into one queue.
 //!
 //! **Invariant:** A packet reaches a tenant only by that tenant's VLANs or addresses, and leaves
 //! only by them. Test: `tenants_with_equal_addresses_get_only_their_own_packets`.
@@ -26,9 +22,10 @@ use super::{ChainAddresses, OUTPUT_MAX, Output, Role, Router};
 use crate::edge_drop::EdgeDrop;
 use crate::frame::{Frame, FramePool, Mark};
 use crate::nf::topology::Topology;
+use crate::router::Vrf;
 use crate::tenant_counts::TenantCounts;
 use crate::verdict::DropReason;
-use nearstate_store::{Address, TenantId, Time};
+use nearstate_store::{TenantId, Time};
 use shortcuts::{Shortcuts, Summary};
 use std::sync::Arc;
 
@@ -37,7 +34,7 @@ const LOGGED_DROPS_MS: u64 = 10;
 /// Length of the output queue from which no further tenant gets its turn in a round.
 const SHARED_OUTPUT_MAX: usize = OUTPUT_MAX / 2;
 
-/// All that the router of a tenant follows from.
+/// All that the VRF of a tenant follows from.
 #[derive(Clone, Debug)]
 pub struct TenantRouting {
     pub layout: Arc<Layout>,
@@ -49,7 +46,7 @@ pub struct TenantRouting {
 #[derive(Debug)]
 struct Tenant {
     logs_drop_at: Time,
-    router: Router,
+    vrf: Vrf,
 }
 
 /// The tenants of a node's router.
@@ -94,11 +91,6 @@ impl Tenants {
     pub(super) const fn next_deadline(&self) -> Option<Time> {
         self.due_at
     }
-
-    #[inline]
-    pub(super) fn has_address(&self, address: &Address) -> bool {
-        self.directory.tenant_of(address).is_some()
-    }
 }
 
 impl Router {
@@ -106,31 +98,18 @@ impl Router {
     pub fn set_directory(&mut self, directory: Arc<Directory>, own: &Arc<TenantCounts>) {
         if !self.has_tenants() {
             // From now on the marks count.
-            let queued = self.output.iter_mut().map(Output::frame_mut);
-            let all = queued.chain(self.requests.frames_mut());
+            let queued = self.own.output.iter_mut().map(Output::frame_mut);
+            let all = queued.chain(self.own.requests.frames_mut());
             all.for_each(|frame| frame.set_mark(Mark::of(Mark::CLUSTER)));
         }
         let new = || Box::new(Tenants { own: own.clone(), ..Tenants::default() });
         let tenants = self.tenants.get_or_insert_with(new);
-        self.route_changes += u64::from(directory.outdates(&tenants.directory));
+        self.own.route_changes += u64::from(directory.outdates(&tenants.directory));
+        self.own.directory = Some(directory.clone());
         tenants.directory = directory;
     }
 
-    /// Makes the router of a tenant, with the state of this one's links.
-    pub fn of_tenant(&self, tenant: TenantId, routing: TenantRouting, seed: u64) -> Self {
-        let mut router = Self::blank(routing.layout, self.role, seed, tenant);
-        (router.presence, router.is_muted) = (self.presence, self.is_muted);
-        self.layout
-            .link_numbers()
-            .for_each(|it| router.set_link(it, self.links[usize::from(it.0)]));
-        router.set_chain_addresses(routing.addresses);
-        router.set_topology(routing.topology);
-        router.treatment = routing.treatment;
-        router.link_to_edge(self.edge.as_ref());
-        router
-    }
-
-    /// Adds a tenant, or lets its router follow new settings. It needs [`Router::set_directory`].
+    /// Adds a tenant, or lets its VRF follow new settings. It needs [`Router::set_directory`].
     pub fn put_tenant(
         &mut self,
         id: TenantId,
@@ -144,31 +123,31 @@ impl Router {
             all.probe_lanes = all.probe_lanes.take().or_else(|| lanes.cloned());
         }
         if let Some(tenant) = self.tenants.as_mut().and_then(|all| all.get_mut(id)) {
-            tenant.router.treatment = routing.treatment;
-            tenant.router.adopt(routing.layout);
-            tenant.router.set_chain_addresses(routing.addresses);
-            tenant.router.set_topology(routing.topology);
+            tenant.vrf.treatment = routing.treatment;
+            tenant.vrf.adopt(routing.layout);
+            tenant.vrf.set_chain_addresses(routing.addresses);
+            tenant.vrf.set_topology(routing.topology);
         } else {
-            let router = self.of_tenant(id, routing, self.neighbours.seed_for(id));
+            let vrf = self.own.of_tenant(id, routing, self.own.neighbours.seed_for(id));
             let Some(Tenants { all, ids, .. }) = self.tenants.as_deref_mut() else { return };
-            let tenant = Tenant { logs_drop_at: Time(0), router };
+            let tenant = Tenant { logs_drop_at: Time(0), vrf };
             all.resize_with(all.len().max(usize::from(id.0) + 1), || None);
             all[usize::from(id.0)] = Some(Box::new(tenant));
             ids.push(id);
         }
-        let summary = self.tenant_router(id).map(|router| Summary::of(router, counts));
+        let summary = self.vrf_of(id).map(|vrf| Summary::of(vrf, counts));
         if let Some(tenants) = self.tenants.as_deref_mut() {
             tenants.shortcuts.set_summary(id, summary);
         }
-        if self.role == Role::First && !self.is_standby {
-            self.with_tenant(id, |router| router.announce(pool));
+        if self.own.role == Role::First && !self.own.is_standby {
+            self.with_tenant(id, |vrf| vrf.announce(pool));
         }
         self.with_tenant(id, |_| {});
     }
 
-    /// Removes a tenant, and drops the packets that wait in its router.
+    /// Removes a tenant, and drops the packets that wait in its VRF.
     pub fn remove_tenant(&mut self, id: TenantId) {
-        self.with_tenant(id, |router| router.free_buffers(usize::MAX));
+        self.with_tenant(id, |vrf| vrf.free_buffers(usize::MAX));
         if let Some(tenants) = &mut self.tenants {
             tenants.all.get_mut(usize::from(id.0)).map(Option::take);
             tenants.shortcuts.set_summary(id, None);
@@ -176,22 +155,22 @@ impl Router {
         }
     }
 
-    /// Returns the router of a tenant.
+    /// Returns the VRF of a tenant.
     #[inline]
-    pub fn tenant_router(&self, tenant: TenantId) -> Option<&Self> {
-        Some(&self.tenants.as_ref()?.get(tenant)?.router)
+    pub fn vrf_of(&self, tenant: TenantId) -> Option<&Vrf> {
+        Some(&self.tenants.as_ref()?.get(tenant)?.vrf)
     }
 
     /// After work that leaves outputs or deadlines, the caller needs [`Router::with_tenant`].
     #[inline]
-    pub(super) fn tenant_router_mut(&mut self, tenant: TenantId) -> Option<&mut Self> {
-        Some(&mut self.tenants.as_mut()?.get_mut(tenant)?.router)
+    pub(super) fn vrf_of_mut(&mut self, tenant: TenantId) -> Option<&mut Vrf> {
+        Some(&mut self.tenants.as_mut()?.get_mut(tenant)?.vrf)
     }
 
     #[inline]
-    pub(super) fn tenant_with_counts(&self, tenant: TenantId) -> Option<(&Self, &TenantCounts)> {
+    pub(super) fn tenant_with_counts(&self, tenant: TenantId) -> Option<(&Vrf, &TenantCounts)> {
         let tenants = self.tenants.as_deref()?;
-        Some((&tenants.get(tenant)?.router, &tenants.shortcuts.summary(tenant)?.counts))
+        Some((&tenants.get(tenant)?.vrf, &tenants.shortcuts.summary(tenant)?.counts))
     }
 
     /// Whether the frames of this router may be marked to skip the chain.
@@ -212,27 +191,27 @@ impl Router {
         self.tenants.as_ref().and_then(|_| frame.noted_drop()).filter(|it| it.class() == reason)
     }
 
-    /// Lets the router of a tenant work, and takes its outputs.
+    /// Lets the VRF of a tenant work, and takes its outputs.
     #[inline]
     pub(super) fn with_tenant<T>(
         &mut self,
         id: TenantId,
-        work: impl FnOnce(&mut Self) -> T,
+        work: impl FnOnce(&mut Vrf) -> T,
     ) -> Option<T> {
         let tenants = self.tenants.as_deref_mut()?;
-        let router = &mut tenants.get_mut(id)?.router;
-        router.is_standby = self.is_standby;
-        let result = work(router);
-        self.output.append(&mut router.output);
-        tenants.due_at = router.next_deadline().into_iter().chain(tenants.due_at).min();
+        let vrf = &mut tenants.get_mut(id)?.vrf;
+        vrf.is_standby = self.own.is_standby;
+        let result = work(vrf);
+        self.own.output.append(&mut vrf.output);
+        tenants.due_at = vrf.next_deadline().into_iter().chain(tenants.due_at).min();
         tenants.shortcuts.forget_routes(id);
         Some(result)
     }
 
-    /// Lets the routers of all tenants follow an event. Their frames wait for their turn.
-    pub(super) fn tell_tenants(&mut self, mut tell: impl FnMut(&mut Self)) {
+    /// Lets the VRFs of all tenants follow an event. Their frames wait for their turn.
+    pub(super) fn tell_tenants(&mut self, mut tell: impl FnMut(&mut Vrf)) {
         let Some(tenants) = self.tenants.as_deref_mut() else { return };
-        tenants.all.iter_mut().flatten().for_each(|tenant| tell(&mut tenant.router));
+        tenants.all.iter_mut().flatten().for_each(|tenant| tell(&mut tenant.vrf));
         tenants.ids.iter().for_each(|id| tenants.shortcuts.forget_routes(*id));
         tenants.due_at = Some(Time(0));
     }
@@ -244,20 +223,21 @@ impl Router {
             return;
         }
         for _ in 0..tenants.ids.len() {
-            if self.output.len() >= SHARED_OUTPUT_MAX {
+            if self.own.output.len() >= SHARED_OUTPUT_MAX {
                 tenants.due_at = Some(now);
                 return;
             }
             tenants.turn = (tenants.turn + 1) % tenants.ids.len();
             let id = tenants.ids[tenants.turn];
-            let Some(Tenant { router, .. }) = tenants.get_mut(id) else { continue };
-            let is_due = router.next_deadline().is_some_and(|at| at <= now);
+            let Some(Tenant { vrf, .. }) = tenants.get_mut(id) else { continue };
+            let is_due = vrf.next_deadline().is_some_and(|at| at <= now);
             if is_due {
-                (router.is_standby, router.is_muted) = (self.is_standby, self.is_muted);
-                router.on_deadline(now, pool);
+                (vrf.is_standby, vrf.is_muted) = (self.own.is_standby, self.own.is_muted);
+                vrf.serve_peers(now, pool);
+                vrf.on_deadline(now, pool);
             }
-            self.output.append(&mut router.output);
-            tenants.due_at = router.next_deadline().into_iter().chain(tenants.due_at).min();
+            self.own.output.append(&mut vrf.output);
+            tenants.due_at = vrf.next_deadline().into_iter().chain(tenants.due_at).min();
             if is_due {
                 tenants.shortcuts.forget_routes(id);
             }
@@ -268,11 +248,11 @@ impl Router {
     pub(super) fn free_buffers_of_tenants(&mut self, missing: usize) {
         let Some(tenants) = self.tenants.as_deref_mut() else { return };
         for tenant in tenants.all.iter_mut().flatten() {
-            if self.output.len() >= missing {
+            if self.own.output.len() >= missing {
                 return;
             }
-            tenant.router.free_surplus_buffers();
-            self.output.append(&mut tenant.router.output);
+            tenant.vrf.free_surplus_buffers();
+            self.own.output.append(&mut tenant.vrf.output);
         }
     }
 
@@ -303,15 +283,6 @@ impl Router {
     #[inline(always)]
     pub(crate) const fn has_tenants(&self) -> bool {
         self.tenants.is_some()
-    }
-
-    /// Queues a frame that the pipe is to process, or returns it if the queue is full.
-    pub(super) fn pass_to_pipe(&mut self, frame: Frame) -> Result<(), (Frame, DropReason)> {
-        if self.output.len() >= self.output.capacity() {
-            return Err((frame, DropReason::OutputFull));
-        }
-        self.output.push_back(Output::ForPipe(frame));
-        Ok(())
     }
 }
 

@@ -8,8 +8,10 @@ use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_A
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
 use crate::packet::headers::ipv6::{self, Ipv6Packet};
 use crate::packet::headers::mpls;
-use crate::router::arrival::is_ping;
-use crate::router::{Arrival, Router, destination, source, wire};
+use crate::router::Vrf;
+use crate::router::vrf::arrival::is_ping;
+use crate::router::vrf::wire;
+use crate::router::{Arrival, Router, destination, source};
 use crate::tail::TailSize;
 use crate::verdict::DropReason;
 use nearstate_placement::Side;
@@ -57,7 +59,7 @@ impl Router {
             frame.set_mark(Mark::of(Mark::CLUSTER));
             return Arrival::Dropped(DropReason::FrameTooLong);
         }
-        let (link, tag) = self.wire_of(frame);
+        let (link, tag) = self.own.wire_of(frame);
         let Some(tenants) = self.tenants.as_deref_mut() else { return Arrival::ForPipe };
         let attached = tag.and_then(|vlan| tenants.directory.attachment_at(link, vlan));
         let Tenants { all, shortcuts, .. } = tenants;
@@ -81,29 +83,29 @@ impl Router {
         let side = match attached.attachment.0 {
             0 if has_shortcut => Some(Side::Inside),
             1 if has_shortcut => Some(Side::Outside),
-            _ => tenant.router.interface_of(frame).side,
+            _ => tenant.vrf.interface_of(frame).side,
         };
         let Some(side) = side else { return Arrival::Dropped(DropReason::OtherVlan) };
         frame.side = side;
         wire::remove_tag(frame);
         if !summary.counts.packets.admits(now) {
-            let arrival = tenant.router.on_beyond_quota(now, frame);
+            let arrival = tenant.vrf.on_beyond_quota(now, frame);
             if arrival != Arrival::Dropped(DropReason::QuotaReached) {
                 self.with_tenant(attached.tenant, |_| {});
             }
             return arrival;
         }
         if !has_shortcut
-            || !self.layout.link(link).is_some_and(|link| summary.forwards(frame, link))
+            || !self.own.layout.link(link).is_some_and(|link| summary.forwards(frame, link))
         {
-            let arrival = tenant.router.on_attached(now, frame);
+            let arrival = tenant.vrf.on_attached(now, frame).alone();
             if arrival != Arrival::ForPipe {
                 self.with_tenant(attached.tenant, |_| {});
                 return arrival;
             }
         }
         match summary.is_special {
-            true => tenant.router.admit_from_wire(now, frame, &summary.counts),
+            true => tenant.vrf.admit_from_wire(now, frame, &summary.counts),
             false => Arrival::ForPipe,
         }
     }
@@ -119,14 +121,14 @@ impl Router {
             return Arrival::ForPipe;
         };
         // A packet from another zone must pass the cluster's own chain first.
-        let zones = self.topology.zones.as_ref();
-        if zones.is_some_and(|zones| self.interface_of(frame).zone != Some(zones.outside())) {
+        let zones = self.own.topology.zones.as_ref();
+        if zones.is_some_and(|zones| self.own.interface_of(frame).zone != Some(zones.outside())) {
             return Arrival::ForPipe;
         }
         match self.enter_tenant(now, id, frame) {
             Err(reason) => Arrival::Dropped(reason),
-            Ok(router) if is_ping(frame) && router.is_service(&to) => {
-                self.on_packet_to_router(now, frame)
+            Ok(vrf) if is_ping(frame) && vrf.is_service(&to) => {
+                self.own.on_packet_to_router(now, frame)
             }
             Ok(_) => Arrival::ForPipe,
         }
@@ -134,12 +136,7 @@ impl Router {
 
     /// Marks a packet from the shared outside for a tenant, if that one may get it.
     #[inline]
-    fn enter_tenant(
-        &self,
-        now: Time,
-        id: TenantId,
-        frame: &mut Frame,
-    ) -> Result<&Self, DropReason> {
+    fn enter_tenant(&self, now: Time, id: TenantId, frame: &mut Frame) -> Result<&Vrf, DropReason> {
         frame.set_mark(Mark::of(id));
         let both =
             self.tenants.as_deref().and_then(|all| all.get(id).zip(all.shortcuts.summary(id)));
@@ -148,24 +145,11 @@ impl Router {
             return Err(DropReason::QuotaReached);
         }
         if summary.is_special {
-            tenant.router.admit_from_outside(frame).map_err(|refusal| refusal.reason)?;
+            tenant.vrf.admit_from_outside(frame).map_err(|refusal| refusal.reason)?;
         }
         let is_outside =
-            summary.is_simple || tenant.router.is_outside(Side::Outside, || source(frame));
-        is_outside.then_some(&tenant.router).ok_or(DropReason::SpoofedSource)
-    }
-
-    /// Whether an address is outside. Without zones the side of its packet tells.
-    #[inline]
-    pub(in crate::router) fn is_outside(
-        &self,
-        side: Side,
-        address: impl FnOnce() -> Address,
-    ) -> bool {
-        match &self.topology.zones {
-            Some(zones) => zones.of(&address()) == zones.outside(),
-            None => side == Side::Outside,
-        }
+            summary.is_simple || tenant.vrf.is_outside(Side::Outside, || source(frame));
+        is_outside.then_some(&tenant.vrf).ok_or(DropReason::SpoofedSource)
     }
 
     /// Charges the further segments of a long frame to the quota of its tenant.
@@ -194,29 +178,29 @@ impl Router {
             if summary.has_vpn {
                 return self.on_leaving_vpn(now, (frame, valid_until), pool);
             }
-            let router = &mut tenant.router;
+            let vrf = &mut tenant.vrf;
             // An error about a packet between two sites returns to the first.
-            if mark.skips_chain && frame.is_own && router.is_between_sites(Side::Inside, &to) {
+            if mark.skips_chain && frame.is_own && vrf.is_between_sites(Side::Inside, &to) {
                 frame.side = Side::Inside;
             }
             let is_outside = || match summary.is_simple {
                 true => frame.side == Side::Outside,
-                false => router.is_outside(frame.side, || to),
+                false => vrf.is_outside(frame.side, || to),
             };
             if !summary.shares_outside || !is_outside() {
                 frame.set_mark(Mark { is_on_own_wire: true, ..mark });
                 let key = RouteKey::of(mark.tenant, &frame).filter(|_| summary.is_simple);
-                let from = |wire: Wire| Some(self.layout.link(wire.link())?.shared_mac);
+                let from = |wire: Wire| Some(self.own.layout.link(wire.link())?.shared_mac);
                 if key
                     .and_then(|key| shortcuts.address(now, (summary, key), &mut frame, from))
                     .is_some()
                 {
                     return Ok(Some(frame));
                 }
-                let left = router.on_own_leaving(now, (frame, valid_until), pool);
+                let left = vrf.on_own_leaving(now, (frame, valid_until), pool);
                 match &left {
-                    Ok(Some(frame)) if router.output.is_empty() => {
-                        key.inspect(|key| shortcuts.note(now, *key, router, frame));
+                    Ok(Some(frame)) if vrf.output.is_empty() => {
+                        key.inspect(|key| shortcuts.note(now, *key, vrf, frame));
                     }
                     _ => drop(self.with_tenant(mark.tenant, |_| {})),
                 }
@@ -230,11 +214,11 @@ impl Router {
         }
         frame.set_mark(mark);
         let is_of_cluster =
-            |router: &Self| router.is_of_chain(&to) || !router.is_outside(Side::Outside, || to);
+            |vrf: &Vrf| vrf.is_of_chain(&to) || !vrf.is_outside(Side::Outside, || to);
         let next = match tenants.directory.tenant_of(&to) {
             Some(other) if other != mark.tenant && frame.side == Side::Outside => other,
-            None if mark.tenant != Mark::CLUSTER && is_of_cluster(self) => Mark::CLUSTER,
-            _ => return self.on_own_leaving(now, (frame, valid_until), pool),
+            None if mark.tenant != Mark::CLUSTER && is_of_cluster(&self.own) => Mark::CLUSTER,
+            _ => return self.own.on_own_leaving(now, (frame, valid_until), pool),
         };
         self.hand_over(now, next, frame, pool).map(|()| None)
     }
@@ -246,11 +230,11 @@ impl Router {
         let both =
             self.tenants.as_deref().and_then(|all| all.get(id).zip(all.shortcuts.summary(id)));
         both.is_some_and(|(tenant, summary)| {
-            let is_shared = summary.shares_outside && tenant.router.is_outside(side, || *to);
+            let is_shared = summary.shares_outside && tenant.vrf.is_outside(side, || *to);
             match is_shared {
                 _ if summary.has_vpn => false,
-                true => self.lacks_own_route(Side::Outside, to),
-                false => tenant.router.lacks_own_route(side, to),
+                true => self.own.lacks_own_route(Side::Outside, to),
+                false => tenant.vrf.lacks_own_route(side, to),
             }
         })
     }
@@ -271,7 +255,7 @@ impl Router {
         {
             return Err((frame, reason));
         }
-        self.pass_to_pipe(frame)
+        self.own.pass_to_pipe(frame)
     }
 
     /// Ends the way of a packet through its first tenant.
@@ -282,18 +266,18 @@ impl Router {
         (frame.is_own, frame.cut_as) = (false, None);
     }
 
-    /// Returns the wire of a tenant's frame, if that is known without the tenant's router.
+    /// Returns the wire of a tenant's frame, if that is known without the tenant's VRF.
     #[inline(always)]
     pub(in crate::router) fn known_wire(&self, frame: &Frame) -> Option<Wire> {
         let tenants = self.tenants.as_ref().filter(|_| frame.mark().is_on_own_wire)?;
         tenants.shortcuts.summary(frame.mark().tenant)?.wire(frame.noted_attachment())
     }
 
-    /// Returns the router of a frame's attachment.
-    #[inline]
-    pub(in crate::router) fn router_of_wire(&self, frame: &Frame) -> Option<&Self> {
-        let mark = frame.mark();
-        if mark.is_on_own_wire { self.tenant_router(mark.tenant) } else { Some(self) }
+    /// Returns the VRF of a frame's attachment.
+    #[inline(always)]
+    pub(in crate::router) fn vrf_of_wire(&self, frame: &Frame) -> Option<&Vrf> {
+        let mark = self.has_tenants().then(|| frame.mark()).filter(|mark| mark.is_on_own_wire);
+        mark.map_or(Some(&self.own), |mark| self.vrf_of(mark.tenant))
     }
 
     /// Returns the tenant with the router that reaches an end of a packet on this side.
@@ -306,7 +290,7 @@ impl Router {
         let id = frame.mark().tenant;
         let tenant = tenants.get(id)?;
         (!tenants.shortcuts.summary(id)?.shares_outside
-            || !tenant.router.is_outside(frame.side, || end(frame)))
+            || !tenant.vrf.is_outside(frame.side, || end(frame)))
         .then_some(id)
     }
 
@@ -314,11 +298,11 @@ impl Router {
     pub(in crate::router) fn answer_sender(
         &mut self,
         frame: &mut Frame,
-        answer: impl FnOnce(&mut Self, &mut Frame) -> bool,
+        answer: impl FnOnce(&mut Vrf, &mut Frame) -> bool,
     ) -> bool {
         match self.tenant_towards(frame, source) {
-            Some(id) => self.with_tenant(id, |router| answer(router, frame)).unwrap_or(false),
-            None => answer(self, frame),
+            Some(id) => self.with_tenant(id, |vrf| answer(vrf, frame)).unwrap_or(false),
+            None => answer(&mut self.own, frame),
         }
     }
 

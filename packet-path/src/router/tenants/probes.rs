@@ -1,4 +1,4 @@
-//! The packets of a tenant's health checks. Only its own router reaches its backends, because other
+//! The packets of a tenant's health checks. Only its own VRF reaches its backends, because other
 //! tenants may have the same addresses.
 //!
 //! Probes leave from the router's shared address, so any node may get an answer. Its port tells
@@ -8,6 +8,7 @@ use crate::config::chain::ServiceConfig;
 use crate::edge_drop::EdgeDrop;
 use crate::frame::{AttachmentId, BURST_MAX, Frame, FramePool};
 use crate::packet::parsed::{Parsed, Transport};
+use crate::router::Vrf;
 use crate::router::edge::SessionLanes;
 use crate::router::layout::Layout;
 use crate::router::neighbours::Station;
@@ -21,7 +22,7 @@ use std::sync::Arc;
 /// The source ports of probes. Source NAT, which may share the address, gives out none of them.
 pub const PROBE_PORTS: Range<u16> = 640..1024;
 
-/// The health checks of one tenant, as its router knows them.
+/// The health checks of one tenant, as its VRF knows them.
 #[derive(Clone, Debug)]
 pub struct Probes {
     lanes: Arc<SessionLanes>,
@@ -67,6 +68,32 @@ impl Layout {
 }
 
 impl Router {
+    /// Returns the lanes if probes wait for this router. Only the first packet thread sends them.
+    #[inline]
+    pub(in crate::router) fn waiting_probes(&self) -> Option<&Arc<SessionLanes>> {
+        let lanes = self.tenants.as_ref()?.probe_lanes.as_ref()?;
+        (self.own.role == Role::First && lanes.has_outgoing()).then_some(lanes)
+    }
+
+    /// Sends the waiting probes, each by the VRF of its tenant. Returns those that cannot leave.
+    pub(in crate::router) fn send_probes(&mut self, now: Time, pool: &mut FramePool) {
+        let Some(lanes) = self.waiting_probes().cloned() else { return };
+        for _ in 0..BURST_MAX {
+            let has_sent = self.own.has_room(pool)
+                && lanes.take(|table, packet| {
+                    let send = |vrf: &mut Vrf| vrf.send_probe(now, packet, pool);
+                    if self.with_tenant(TenantId(table.0), send) != Some(true) {
+                        lanes.strand(table, packet);
+                    }
+                });
+            if !has_sent {
+                return;
+            }
+        }
+    }
+}
+
+impl Vrf {
     /// Takes a verified packet to this router, if it answers a probe.
     pub(in crate::router) fn on_probe_answer(
         &self,
@@ -87,30 +114,6 @@ impl Router {
             true => Arrival::Taken,
             false => Arrival::Dropped(frame.note_drop(EdgeDrop::SessionQueue)),
         })
-    }
-
-    /// Returns the lanes if probes wait for this router. Only the first packet thread sends them.
-    #[inline]
-    pub(in crate::router) fn waiting_probes(&self) -> Option<&Arc<SessionLanes>> {
-        let lanes = self.tenants.as_ref()?.probe_lanes.as_ref()?;
-        (self.role == Role::First && lanes.has_outgoing()).then_some(lanes)
-    }
-
-    /// Sends the waiting probes, each by the router of its tenant. Returns those that cannot leave.
-    pub(in crate::router) fn send_probes(&mut self, now: Time, pool: &mut FramePool) {
-        let Some(lanes) = self.waiting_probes().cloned() else { return };
-        for _ in 0..BURST_MAX {
-            let has_sent = self.has_room(pool)
-                && lanes.take(|table, packet| {
-                    let send = |router: &mut Self| router.send_probe(now, packet, pool);
-                    if self.with_tenant(TenantId(table.0), send) != Some(true) {
-                        lanes.strand(table, packet);
-                    }
-                });
-            if !has_sent {
-                return;
-            }
-        }
     }
 
     /// Returns whether this node has a way to the backend.

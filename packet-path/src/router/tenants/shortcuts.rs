@@ -1,10 +1,10 @@
-//! What the routers of tenants would decide for ordinary IPv4 packets, in a few adjacent lines of
+//! What the VRFs of tenants would decide for ordinary IPv4 packets, in a few adjacent lines of
 //! the processor's cache.
 //!
 //! A router follows about fifteen pointers for a packet. With hundreds of tenants each of them
-//! misses that cache. A tenant with zones, and every unusual packet, still takes its router.
+//! misses that cache. A tenant with zones, and every unusual packet, still takes its VRF.
 //!
-//! **Invariant:** A shortcut gives the result of the tenant's router. Test:
+//! **Invariant:** A shortcut gives the result of the tenant's VRF. Test:
 //! `shortcuts_of_tenants_agree_with_their_routers`.
 
 use crate::frame::{AttachmentId, Frame, Wire};
@@ -13,7 +13,7 @@ use crate::packet::headers::ipv4::{self, Ipv4Packet};
 use crate::packet::mss;
 use crate::router::edge::Treatment;
 use crate::router::layout::Link;
-use crate::router::{Router, write_macs};
+use crate::router::{Vrf, write_macs};
 use crate::tenant_counts::TenantCounts;
 use core::net::IpAddr;
 use nearstate_placement::Side;
@@ -54,7 +54,7 @@ pub(super) struct Summary {
     pub(super) shares_outside: bool,
     /// Whether the side of a packet tells its zone, and no learned route can change that.
     pub(super) is_simple: bool,
-    /// Whether its router must admit each packet.
+    /// Whether its VRF must admit each packet.
     pub(super) is_special: bool,
     pub(super) has_vpn: bool,
     /// Routes of another epoch are void.
@@ -68,23 +68,23 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    pub(super) fn of(router: &Router, counts: Arc<TenantCounts>) -> Self {
-        let Treatment { is_customer, has_vpn, .. } = router.treatment;
-        let is_simple = !router.has_topology && !router.shares_inside && is_customer == has_vpn;
+    pub(super) fn of(vrf: &Vrf, counts: Arc<TenantCounts>) -> Self {
+        let Treatment { is_customer, has_vpn, .. } = vrf.treatment;
+        let is_simple = !vrf.has_topology && !vrf.shares_inside && is_customer == has_vpn;
         let wire = |side: Side| {
-            let it = router.interface(side);
+            let it = vrf.interface(side);
             (is_simple && it.side == Some(side)).then(|| Wire::new(it.link, it.vlan))
         };
-        let inside = router.layout.routes.all().filter(|route| {
-            route.to.is_ipv4() && router.interface(route.attachment).side == Some(Side::Inside)
+        let inside = vrf.layout.routes.all().filter(|route| {
+            route.to.is_ipv4() && vrf.interface(route.attachment).side == Some(Side::Inside)
         });
         // The packets of a customer may stay inside.
         let inside = inside.filter(|_| !is_customer);
         let ends = inside.flat_map(|route| [*route.to.span().start(), *route.to.span().end()]);
         let inside = Span::around(ends.map(|bits| Address::from_octets(bits.to_be_bytes()).ip()));
-        let own = router.layout.own.iter().filter_map(|own| own.address.ipv4());
+        let own = vrf.layout.own.iter().filter_map(|own| own.address.ipv4());
         let others = Span::around(own.filter(|it| !inside.holds(it.to_bits())).map(IpAddr::V4));
-        let mut all = router.external.iter().filter_map(Address::ipv4).map(u32::from);
+        let mut all = vrf.external.iter().filter_map(Address::ipv4).map(u32::from);
         let follow = |span: Span, next: u32| match next.checked_sub(1) == Some(span.1) {
             true => Span(span.0, next),
             false => span,
@@ -92,9 +92,9 @@ impl Summary {
         let external = all.next().map_or(Span::EMPTY, |first| all.fold(Span(first, first), follow));
         Self {
             counts,
-            shares_outside: !router.layout.has_outside() && !has_vpn,
+            shares_outside: !vrf.layout.has_outside() && !has_vpn,
             is_simple,
-            is_special: router.treatment.is_special(),
+            is_special: vrf.treatment.is_special(),
             has_vpn,
             epoch: 0,
             wires: [Side::Inside, Side::Outside].map(wire),
@@ -208,7 +208,7 @@ impl Shortcuts {
         self.forget_routes(tenant);
     }
 
-    /// Must follow all work of a tenant's router that may change a route or a neighbour.
+    /// Must follow all work of a tenant's VRF that may change a route or a neighbour.
     #[inline]
     pub(super) fn forget_routes(&mut self, tenant: TenantId) {
         self.last_epoch = self.last_epoch.wrapping_add(1);
@@ -249,11 +249,10 @@ impl Shortcuts {
         Some(())
     }
 
-    /// Notes the route that a tenant's router has just given a frame.
-    pub(super) fn note(&mut self, now: Time, key: RouteKey, router: &Router, frame: &Frame) {
-        let interface = router.interface_of(frame);
-        let Some(summary) =
-            self.summary(router.tenant).filter(|_| interface.id == frame.side.into())
+    /// Notes the route that a tenant's VRF has just given a frame.
+    pub(super) fn note(&mut self, now: Time, key: RouteKey, vrf: &Vrf, frame: &Frame) {
+        let interface = vrf.interface_of(frame);
+        let Some(summary) = self.summary(vrf.tenant).filter(|_| interface.id == frame.side.into())
         else {
             return;
         };

@@ -42,14 +42,14 @@ fn a_visible_node_advertises_and_ends_a_removed_prefix() {
     let mut world = configured(&config("2001:db8:1"), "n1");
     assert_eq!(advertised(&mut world, 33), vec![vec![(1, true)]; 3]);
     assert!((10..=30).contains(&advertised(&mut world, 600).len()));
-    let before = world.router.layout.clone();
-    world.router.adopt(layout(&config("2001:db8:2"), Some(&before), None));
+    let before = world.router.own.layout.clone();
+    world.router.own.adopt(layout(&config("2001:db8:2"), Some(&before), None));
     assert_eq!(advertised(&mut world, 1), [[(2, true), (1, false)]]);
-    let (before, without) = (world.router.layout.clone(), "addresses = ['2001:db8:2::1/64']");
+    let (before, without) = (world.router.own.layout.clone(), "addresses = ['2001:db8:2::1/64']");
     let text = format!("outside.addresses = ['192.0.2.2/24']\ninside.{without}");
-    world.router.adopt(layout(&text, Some(&before), None));
+    world.router.own.adopt(layout(&text, Some(&before), None));
     assert_eq!(advertised(&mut world, 1), [[(2, false), (1, false)]]);
-    world.router.presence = Presence::Hidden;
+    world.router.own.presence = Presence::Hidden;
     assert!(advertised(&mut world, 100).is_empty());
     world.router = world.router.beside(1);
     assert!(advertised(&mut world, 100).is_empty(), "only the first packet thread advertises");
@@ -60,8 +60,8 @@ fn a_removed_name_server_gets_a_lifetime_of_zero() {
     let with =
         |dns| config("2001:db8:1").replace("interval-s", &format!("dns = {dns}, interval-s"));
     let mut world = configured(&with("['2001:db8::1', '2001:db8::2']"), "n1");
-    let before = world.router.layout.clone();
-    world.router.adopt(layout(&with("['2001:db8::2']"), Some(&before), None));
+    let before = world.router.own.layout.clone();
+    world.router.own.adopt(layout(&with("['2001:db8::2']"), Some(&before), None));
     world.router.on_deadline(world.now, &mut world.pool);
     let mut sent = core::iter::from_fn(|| world.router.poll_leaving());
     let (frame, _) = sent.find(|(frame, _)| prefixes(frame).is_some()).unwrap();
@@ -75,7 +75,7 @@ fn solicitations_are_answered_at_a_limited_rate() {
     let mut answers = 0;
     for _ in 0..100 {
         let mut frame = world.frame(Side::Inside, &[0; IP_AT + 48]);
-        let group = super::super::advertising::ALL_ROUTERS;
+        let group = super::super::vrf::advertising::ALL_ROUTERS;
         let ends = Ends { source: HOST, destination: neighbour::group_mac(group) };
         messages::write_ethernet_header(&mut frame, ends, ethernet::TYPE_IPV6);
         let bytes = &mut frame.as_mut_slice()[IP_AT..];

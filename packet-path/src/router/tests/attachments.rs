@@ -65,7 +65,7 @@ pub(super) fn layout(
 
 fn zoned() -> World {
     let mut world = world();
-    world.router.adopt(layout(&[TRUNK, DMZ, LAB].concat(), None, None));
+    world.router.own.adopt(layout(&[TRUNK, DMZ, LAB].concat(), None, None));
     let zone = |name: &str, network: &str| Zone {
         name: name.to_owned(),
         side: Side::Inside,
@@ -75,7 +75,7 @@ fn zoned() -> World {
     world.router.set_topology(Topology { zones: Some(zones.into()), ..Topology::default() });
     for (id, host) in (0..).zip(["10.0.0.7", "192.0.2.1", "10.0.2.7", "10.0.3.7"]) {
         let station = Station::new(AttachmentId(id), address(host));
-        world.router.neighbours.learn(world.now, station, HOST, true);
+        world.router.own.neighbours.learn(world.now, station, HOST, true);
     }
     world
 }
@@ -85,7 +85,7 @@ impl World {
     fn receives(&mut self, Wire(link, vlan): Wire, mut bytes: Vec<u8>) -> (Arrival, Frame) {
         let link = LinkNumber(link);
         bytes[..12].copy_from_slice(
-            &[self.router.layout.link(link).unwrap().shared_mac.0, HOST.0].concat(),
+            &[self.router.own.layout.link(link).unwrap().shared_mac.0, HOST.0].concat(),
         );
         if vlan != 0 {
             bytes.splice(12..12, [[0x81, 0], (0xa000 | vlan).to_be_bytes()].concat());
@@ -153,7 +153,7 @@ fn packets_pass_between_any_two_attachments() {
     ] {
         assert_eq!(world.passes(on, from, to), expected, "{on:?} {from} {to}");
     }
-    let unknown = core::iter::from_fn(|| world.router.layout.board.unknown_vlans.pop());
+    let unknown = core::iter::from_fn(|| world.router.own.layout.board.unknown_vlans.pop());
     assert!(
         unknown.map(|UnknownVlan { link, vlan }| Wire(link.0, vlan)).eq([Wire(0, 0), Wire(1, 20)])
     );
@@ -162,7 +162,7 @@ fn packets_pass_between_any_two_attachments() {
 #[test]
 fn neither_a_request_for_a_mapping_nor_an_error_may_speak_for_another_zone() {
     let mut world = zoned();
-    world.router.answers_pcp = [true; 2];
+    world.router.own.answers_pcp = [true; 2];
     let gateway = Endpoint { port: pcp::PORT, ..end("10.0.2.1") };
     let request = |from| PacketBuilder::udp(end(from), gateway).payload(&[2; 60]).build();
     let error = |to| {
@@ -184,9 +184,9 @@ fn neither_a_request_for_a_mapping_nor_an_error_may_speak_for_another_zone() {
 fn a_traced_host_comes_by_its_link_even_if_that_names_a_wrong_zone() {
     let mut world = zoned();
     let wrong = LAB.replace("zone = \"inside\"", "zone = \"dmz\"");
-    world.router.adopt(layout(&[TRUNK, DMZ, &wrong].concat(), None, None));
+    world.router.own.adopt(layout(&[TRUNK, DMZ, &wrong].concat(), None, None));
     let mut frame = world.frame(Side::Inside, &udp("10.0.3.7", "8.8.8.8").build());
-    assert_eq!(world.router.place_on_wire(&mut frame), AttachmentId(3));
+    assert_eq!(world.router.own.place_on_wire(&mut frame), AttachmentId(3));
 }
 
 #[test]
@@ -227,17 +227,18 @@ fn an_attachment_answers_for_its_own_addresses_with_its_own_tag_and_mtu() {
 #[test]
 fn a_reload_keeps_numbers_neighbours_and_sessions() {
     let mut world = zoned();
-    let before = world.router.layout.clone();
+    let before = world.router.own.layout.clone();
     let guests = DMZ.replace("name = \"dmz\"", "name = \"guests\"").replace("20", "30");
-    world.router.adopt(layout(&[TRUNK, &guests, LAB].concat(), Some(&before), None));
-    let id = |name| world.router.layout.named(name).map(|it| it.id.0);
+    world.router.own.adopt(layout(&[TRUNK, &guests, LAB].concat(), Some(&before), None));
+    let id = |name| world.router.own.layout.named(name).map(|it| it.id.0);
     assert_eq!(["dmz", "lab", "guests"].map(id), [None, Some(3), Some(4)]);
     assert_eq!(world.passes(AT_INSIDE, "10.0.0.7", "10.0.3.7"), Ok((Side::Inside, AT_LAB)));
     let dropped = Err(Arrival::Dropped(DropReason::OtherVlan));
     assert_eq!(world.passes(AT_DMZ, "10.0.2.7", "8.8.8.8"), dropped);
     assert!(world.passes(Wire(0, 30), "10.0.2.7", "8.8.8.8").is_ok());
     let gateway = Station::new(Side::Outside, address("192.0.2.1"));
-    let [old, new] = [&before, &world.router.layout].map(|it| &it.gateway(gateway).unwrap().status);
+    let [old, new] =
+        [&before, &world.router.own.layout].map(|it| &it.gateway(gateway).unwrap().status);
     assert!(Arc::ptr_eq(old, new));
 }
 
@@ -251,7 +252,7 @@ fn the_announcement_reaches_hundreds_of_vlans_with_few_buffers() {
         )
     };
     let mut world = world();
-    world.router.adopt(layout(
+    world.router.own.adopt(layout(
         &(TRUNK.to_owned() + &String::from_iter((100..700).map(vlan))),
         None,
         None,

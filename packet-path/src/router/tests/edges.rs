@@ -64,7 +64,7 @@ fn the_mss_is_clamped_to_the_smaller_mtu() {
     assert_eq!(left.as_slice()[left.as_slice().len() - 2..], 1360_u16.to_be_bytes());
     packet::parse(left.as_slice()).unwrap();
 
-    world.router.interfaces.iter_mut().for_each(|it| it.clamp_mss_to = None);
+    world.router.own.interfaces.iter_mut().for_each(|it| it.clamp_mss_to = None);
     let left = world.leaves(Side::Inside, &syn.build()).unwrap().unwrap();
     assert_eq!(left.as_slice()[IP_AT..], syn.build()[IP_AT..]);
 }
@@ -97,8 +97,8 @@ fn a_service_address_answers_pings_from_both_sides() {
     let mut world = world();
     let services = ["198.19.0.1", "2001:db8:9::80"];
     let addresses = services.map(|service| end(service).address);
-    world.router.external.push(addresses[1]);
-    world.router.external.sort_unstable();
+    world.router.own.external.push(addresses[1]);
+    world.router.own.external.sort_unstable();
     world.router = world.router.with_services(addresses.to_vec());
     for (side, host, service) in [
         (Side::Outside, "8.8.8.8", services[0]),

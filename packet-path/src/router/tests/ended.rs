@@ -3,7 +3,7 @@
 use super::*;
 use crate::packet::headers::tcp::TcpSegment;
 use crate::packet::headers::tcp::flags::{ACK, RST, SYN};
-use crate::router::refusals::ended::{Direction, EndedConnection};
+use crate::router::ended::{Direction, EndedConnection};
 
 const INSIDE: &str = "10.0.0.7";
 const EXTERNAL: &str = "198.19.0.1";

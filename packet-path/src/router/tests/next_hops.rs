@@ -1,8 +1,8 @@
 //! Tests of next hops on real networks: slow ones, many, proxies, static ones, and failover.
 
 use super::*;
-use crate::router::gateways::{CHECK_MS, FAILOVER_CHECK_MS};
-use crate::router::requests::{OTHER_FORM_MS, RESOLUTION_MS};
+use crate::router::vrf::gateways::{CHECK_MS, FAILOVER_CHECK_MS};
+use crate::router::vrf::requests::{OTHER_FORM_MS, RESOLUTION_MS};
 
 const OTHER_HOST: MacAddress = MacAddress([2, 0, 0, 0, 0, 0x78]);
 const TWO_ROUTES: &str = r#"
@@ -14,7 +14,7 @@ const TWO_ROUTES: &str = r#"
 fn with_outside(keys: &str) -> World {
     let inside = r#"addresses = ["10.0.0.1/22", "2001:db8:1::1/64"]"#;
     let mut world = configured(&format!("[inside]\n{inside}\n[outside]\n{keys}"), "n1");
-    world.router.groups = Groups::default();
+    world.router.own.groups = Groups::default();
     world
 }
 
@@ -56,7 +56,7 @@ impl World {
     }
 
     fn changes(&mut self) -> Vec<(String, bool)> {
-        let all = core::iter::from_fn(|| self.router.take_next_hop_change());
+        let all = core::iter::from_fn(|| self.router.own.take_next_hop_change());
         all.map(|hop| (hop.station.address.ip().to_string(), hop.is_silent)).collect()
     }
 }
@@ -87,7 +87,8 @@ fn a_waiting_packet_outlasts_its_lease_but_not_the_resolution() {
     let (frame, valid_until) = world.router.poll_leaving().unwrap();
     assert_eq!(macs(&frame).1, HOST);
     assert!(
-        world.now < valid_until && valid_until == start.plus_ms(super::super::resolution::WAIT_MS)
+        world.now < valid_until
+            && valid_until == start.plus_ms(super::super::vrf::resolution::WAIT_MS)
     );
 }
 
@@ -174,7 +175,7 @@ fn requests_come_from_the_shared_address_if_the_link_may_deliver_no_other() {
     let mut world = with_outside(&format!("{keys}node-mac = \"02:00:00:00:07:07\""));
     assert_eq!(are_shared(&mut world, 1000), [true; 4]);
     // On standby, the address belongs to another cluster.
-    world.router.set_standby(true);
+    world.router.own.set_standby(true);
     assert!(are_shared(&mut world, 2 * CHECK_MS).is_empty() && world.changes().is_empty());
 }
 
@@ -200,7 +201,7 @@ fn a_static_neighbour_is_never_requested_or_replaced() {
          neighbours = [\"192.0.2.1 at {OTHER_HOST}\"]"
     ));
     world.router = world.router.beside(3);
-    world.router.groups = Groups::default();
+    world.router.own.groups = Groups::default();
     world.answers_request(Side::Outside, "192.0.2.1");
     assert!(world.pass(10 * neighbours::REACHABLE_MS, &[]).is_empty());
     assert_eq!((world.way_out(), world.all_sent().len()), (Some(OTHER_HOST), 0));
@@ -226,8 +227,8 @@ fn a_prefix_uses_its_first_gateway_that_answers() {
         assert_eq!((world.way_out(), world.changes()), (Some(used), changes));
     }
     let mut copy = world.router.fresh();
-    assert!(copy.layout.next_hops().map(|hop| hop.is_silent).eq([false, true]));
-    assert_eq!(copy.take_next_hop_change(), None);
+    assert!(copy.own.layout.next_hops().map(|hop| hop.is_silent).eq([false, true]));
+    assert_eq!(copy.own.take_next_hop_change(), None);
 }
 
 #[test]
@@ -239,7 +240,7 @@ fn a_neighbour_is_requested_again_after_its_link_has_returned() {
     };
     for mac in [HOST, OTHER_HOST] {
         world.router.on_link_return();
-        world.router.groups = Groups::default();
+        world.router.own.groups = Groups::default();
         leaves_to(&mut world);
         world.pass(RESOLUTION_MS, &[("10.0.0.7", mac)]);
         assert_eq!(leaves_to(&mut world), Some(mac));

@@ -100,6 +100,7 @@ fn a_node_learns_the_address_of_a_host_that_requests_the_gateway() {
         assert_eq!(
             world
                 .router
+                .own
                 .neighbours
                 .look_up(world.now, Station::new(Side::Inside, end(address).address)),
             Lookup::Unknown

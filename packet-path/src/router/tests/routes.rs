@@ -3,8 +3,8 @@
 use super::attachments::{address, layout};
 use super::*;
 use crate::nf::topology::Uplink;
-use crate::router::choice::Origin;
 use crate::router::peers::Exchange;
+use crate::router::vrf::choice::Origin;
 use nearstate_routing::{FibWriter, Neighbour};
 use nearstate_store::Doorbell;
 
@@ -35,7 +35,7 @@ const TWO_UPLINKS: &str = r#"
 const SECOND: AttachmentId = AttachmentId(2);
 
 fn hop(router: &Router, side: Side, from: &str, to: &str) -> Option<Address> {
-    router.choose(side, || address(from), &address(to)).map(|choice| choice.hop.address)
+    router.own.choose(side, || address(from), &address(to)).map(|choice| choice.hop.address)
 }
 
 #[test]
@@ -65,13 +65,14 @@ fn a_destination_with_a_default_route_on_both_sides_has_no_side() {
         assert!(!leads_back(&router, side, "8.8.8.8"));
     }
     let gateway = Station::new(Side::Outside, address("192.0.2.3"));
-    assert!(router.layout.routes.is_on_link(gateway), "a /31 has two hosts");
+    assert!(router.own.layout.routes.is_on_link(gateway), "a /31 has two hosts");
 }
 
 #[test]
 fn network_and_broadcast_addresses_are_not_on_link() {
     let router = configured(STATIC, "n1").router;
-    let is_on_link = |side, to| router.layout.routes.is_on_link(Station::new(side, address(to)));
+    let is_on_link =
+        |side, to| router.own.layout.routes.is_on_link(Station::new(side, address(to)));
     for (to, expected) in [
         ("10.0.0.0", false),
         ("10.0.0.1", true),
@@ -91,7 +92,7 @@ fn learning(prefixes: &[&str]) -> (Router, FibWriter) {
     prefixes.iter().for_each(|prefix| fib.insert(prefix.parse().unwrap(), &[via], 1).unwrap());
     let exchange = Arc::new(Exchange::new(fib.reader(), Arc::new(Doorbell::new().unwrap())));
     let mut router = world().router;
-    router.adopt(layout(TWO_UPLINKS, None, Some(&exchange)));
+    router.own.adopt(layout(TWO_UPLINKS, None, Some(&exchange)));
     (router, fib)
 }
 
@@ -99,7 +100,7 @@ fn learning(prefixes: &[&str]) -> (Router, FibWriter) {
 fn a_learned_route_wins_if_it_is_longer_or_the_static_gateway_is_dead() {
     let (mut router, _fib) = learning(&["0.0.0.0/0", "8.8.8.0/24", "203.0.0.0/16", "192.0.2.8/29"]);
     let origin = |router: &Router, to| {
-        router.choose(Side::Outside, || address("10.0.0.7"), &address(to)).unwrap().origin
+        router.own.choose(Side::Outside, || address("10.0.0.7"), &address(to)).unwrap().origin
     };
     for (to, expected) in [
         ("8.8.8.8", Origin::Learned),
@@ -111,7 +112,7 @@ fn a_learned_route_wins_if_it_is_longer_or_the_static_gateway_is_dead() {
     }
     assert_eq!(hop(&router, Side::Inside, "9.9.9.9", "8.8.8.8"), None);
     router.set_link(Side::Outside.into(), LinkStatus { mtu: None, is_down: true });
-    router.follow(Time(0));
+    router.own.follow(Time(0));
     assert_eq!(origin(&router, "9.9.9.9"), Origin::Learned);
 }
 
@@ -127,13 +128,13 @@ fn the_addresses_of_an_uplink_leave_only_by_it() {
         assert_eq!(hop(&router, Side::Outside, "198.19.1.1", to), Some(address("198.51.100.1")));
     }
     assert!(uplinks.iter().all(|uplink| !uplink.is_down()));
-    let before = router.route_changes();
+    let before = router.own.route_changes();
     fib.remove("0.0.0.0/0".parse().unwrap());
-    router.follow(Time(0));
+    router.own.follow(Time(0));
     assert!(uplinks.iter().map(Uplink::is_down).eq([false, true]));
-    assert!(router.route_changes() > before, "the kernel path must forget its lines");
+    assert!(router.own.route_changes() > before, "the kernel path must forget its lines");
 }
 
 fn leads_back(router: &Router, side: Side, to: &str) -> bool {
-    router.leads_back(router.layout.routes.place_of(&address(to)), side, &address(to))
+    router.own.leads_back(router.own.layout.routes.place_of(&address(to)), side, &address(to))
 }

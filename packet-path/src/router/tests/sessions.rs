@@ -50,14 +50,14 @@ fn a_route_fails_over_within_the_detection_time_of_bfd() {
         let mut first = node("first", network, length, 2, &[1]);
         let mut second = node("second", network, length, 3, &[1]);
         let state = |world: &World| {
-            let used = world.router.choose(Side::Outside, || address(far), &address(far));
-            let status = &world.router.layout.gateways[0].status;
+            let used = world.router.own.choose(Side::Outside, || address(far), &address(far));
+            let status = &world.router.own.layout.gateways[0].status;
             (used.unwrap().hop.address.octets()[15], status.bfd(), status.bfd_failures())
         };
         run(&mut [&mut node1, &mut first, &mut second], 5000);
         assert_eq!(state(&node1), (2, BfdStanding::Up, 0));
-        let same = node1.router.layout.clone();
-        node1.router.adopt(same);
+        let same = node1.router.own.layout.clone();
+        node1.router.own.adopt(same);
         run(&mut [&mut node1, &mut second], 500);
         assert_eq!(state(&node1), (2, BfdStanding::Up, 0));
         run(&mut [&mut node1, &mut second], 420);
@@ -66,12 +66,12 @@ fn a_route_fails_over_within_the_detection_time_of_bfd() {
         run(&mut [&mut node1, &mut first, &mut second], 5000);
         assert_eq!(state(&node1), (2, BfdStanding::Up, 1));
         // A reload without BFD is no failure for the peer.
-        first.router.adopt(node("first", network, length, 2, &[]).router.layout);
+        first.router.own.adopt(node("first", network, length, 2, &[]).router.own.layout);
         run(&mut [&mut node1, &mut first, &mut second], 400);
         assert_eq!(state(&node1), (2, BfdStanding::Off, 1));
-        second.router.end_sessions();
+        second.router.own.end_sessions();
         run(&mut [&mut node1, &mut first, &mut second], 400);
-        assert_eq!(node1.router.layout.gateways[1].status.bfd(), BfdStanding::Off);
+        assert_eq!(node1.router.own.layout.gateways[1].status.bfd(), BfdStanding::Off);
     }
 }
 
@@ -83,11 +83,11 @@ fn a_peer_leaves_a_dead_node_as_soon_as_another_node_tells_it() {
         let mut witness = node("n2", network, length, 3, &[1]);
         run(&mut [&mut peer, &mut dead, &mut witness], 5000);
         // A node never reports its own address.
-        for ends in [&dead, &witness].map(|it| it.router.layout.bfd_ends()).concat() {
-            witness.router.report_dead(witness.now, &ends, &mut witness.pool);
+        for ends in [&dead, &witness].map(|it| it.router.own.layout.bfd_ends()).concat() {
+            witness.router.own.report_dead(witness.now, &ends, &mut witness.pool);
         }
         run(&mut [&mut peer, &mut witness], 10);
-        let standings = peer.router.layout.gateways.iter().map(|it| it.status.bfd());
+        let standings = peer.router.own.layout.gateways.iter().map(|it| it.status.bfd());
         assert!(standings.eq([BfdStanding::Down, BfdStanding::Up]));
     }
 }
@@ -96,7 +96,7 @@ fn a_peer_leaves_a_dead_node_as_soon_as_another_node_tells_it() {
 fn a_second_node_with_the_same_own_address_is_reported() {
     let [mut one, mut other] = ["n1", "n2"].map(|name| node(name, "192.0.2.", 24, 1, &[]));
     run(&mut [&mut one, &mut other], 10);
-    let conflict = one.router.layout.board.conflicts.pop().unwrap();
+    let conflict = one.router.own.layout.board.conflicts.pop().unwrap();
     assert_eq!(
         (conflict.address, conflict.by),
         (address("192.0.2.1"), other.router.station(Side::Outside))
@@ -111,8 +111,8 @@ fn only_segments_of_peers_reach_the_speaker_also_while_the_node_is_hidden() {
     let bell = Arc::new(Doorbell::new().unwrap());
     let exchange = Arc::new(Exchange::new(FibWriter::new().reader(), bell));
     let mut world = world();
-    world.router.adopt(layout(config, None, Some(&exchange)));
-    world.router.presence = Presence::Hidden;
+    world.router.own.adopt(layout(config, None, Some(&exchange)));
+    world.router.own.presence = Presence::Hidden;
     let segment = |from, to, port| PacketBuilder::tcp(end(from), Endpoint { port, ..end(to) });
     for (side, packet, is_taken) in [
         (Side::Outside, segment("192.0.2.1", "192.0.2.11", 179), true),

@@ -36,7 +36,7 @@ const ADDRESSES: [&str; 12] = [
 /// The same tenant behind a node's router, and by itself without shortcuts.
 fn both() -> [World; 2] {
     let mut node = world();
-    node.router.adopt(layout(CONFIG, None, None));
+    node.router.own.adopt(layout(CONFIG, None, None));
     let own = node.router.layout().clone();
     let routing = TenantRouting {
         layout: Arc::new(own.of_tenant(&toml::from_str(TENANT).unwrap(), None)),
@@ -50,7 +50,10 @@ fn both() -> [World; 2] {
     let (tenant, layout) = (TenantId(1), &*routing.layout);
     let directory = Directory::new(&own, [Listing { tenant, layout, prefixes: &[] }].into_iter());
     node.router.set_directory(Arc::new(directory), &Arc::default());
-    let alone = World { router: node.router.of_tenant(tenant, routing.clone(), 1), ..world() };
+    let alone = World {
+        router: Router::around(node.router.own.of_tenant(tenant, routing.clone(), 1)),
+        ..world()
+    };
     node.router.put_tenant(tenant, routing, Arc::default(), &mut node.pool);
     [node, alone]
 }
@@ -61,7 +64,7 @@ impl World {
         let side = frame.side;
         if !self.router.has_tenants() {
             frame.note_attachment(side.into());
-            return self.router.on_attached(self.now, frame);
+            return self.router.own.on_attached(self.now, frame).alone();
         }
         let (head, rest) = frame.as_slice().split_at(12);
         *frame = self.frame(side, &[head, &[0x81, 0, 0, 7 + side as u8], rest].concat());

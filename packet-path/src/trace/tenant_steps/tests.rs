@@ -32,7 +32,7 @@ fn trace(rest: &str, side: Side, from: [u8; 4], to: [u8; 4]) -> String {
     let record = TenantRecord { id: 1, labels, ..TenantRecord::default() };
     let tenant = Tenant { revision: 1, record, file: TenantFile::parse(&text).unwrap() };
     let routing = TenantRouting {
-        layout: path.router.tenant_router(TenantId(1)).unwrap().layout().clone(),
+        layout: path.router.vrf_of(TenantId(1)).unwrap().layout().clone(),
         addresses: Default::default(),
         topology: Default::default(),
         treatment: Treatment::of(&tenant.file),

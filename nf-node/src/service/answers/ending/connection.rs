@@ -12,7 +12,7 @@ use crate::nf::state_key::{self, ALIAS_OF_CLIENT, FORWARD_CALL, KeyKind, SOURCE_
 use crate::packet::PacketBuilder;
 use crate::packet::headers::tcp;
 use crate::pipe::SteeredChain;
-use crate::router::refusals::ended::Direction;
+use crate::router::ended::Direction;
 use crate::trace::{Departure, Found, TraceRecord, trace_packet};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Endpoint, Entry, Key, ShardId, SlotId, Time, Value};

@@ -5,7 +5,7 @@ use crate::functions::firewall::Flow;
 use crate::nf::state_key::{FORWARD_CALL, KeyKind};
 use crate::packet::headers::tcp::PROTOCOL as TCP;
 use crate::pipe::SteeredChain;
-use crate::router::refusals::ended::Direction;
+use crate::router::ended::Direction;
 use nearstate_placement::StaticMap;
 use nearstate_store::{Endpoint, Key, Value};
 use std::net::SocketAddr;

@@ -8,7 +8,7 @@ pub(crate) mod lost;
 mod lost_forwards;
 
 use crate::pipe::SteeredChain;
-use crate::router::refusals::ended::EndedConnection;
+use crate::router::ended::EndedConnection;
 use crate::service::messages::live::LiveQuestion;
 use crate::service::state::node_state::NodeState;
 use crate::service::state::served::Served;

@@ -4,10 +4,10 @@ use crate::config::router::side_name;
 use crate::frame::AttachmentId;
 use crate::packet::prefix::Prefix;
 use crate::pipe::Stages as _;
-use crate::router::Router;
 use crate::router::layout::{Attachment, Layout, UNTAGGED};
 use crate::router::neighbours::{KnownNeighbour, Station};
-use crate::router::report::{FixedRoute, NamedRoute};
+use crate::router::vrf::Vrf;
+use crate::router::vrf::report::{FixedRoute, NamedRoute};
 use crate::service::messages::refusal::Refusal;
 use crate::service::messages::routing_state::{
     ANNOUNCED_MAX, AttachmentRow, BgpState, Destination, NeighbourRow, PEERS_MAX, PeerRow,
@@ -34,9 +34,10 @@ pub(super) async fn answer(
         _ => None,
     };
     let router = || match tenant {
-        None => state.present_router().ok_or_else(busy),
-        Some(id) => router_of(state, id)
-            .ok_or_else(|| Refusal::for_now("the node does not serve the tenant")),
+        None => state.present_router().map(|router| router.own).ok_or_else(busy),
+        Some(id) => {
+            vrf_of(state, id).ok_or_else(|| Refusal::for_now("the node does not serve the tenant"))
+        }
     };
     // One row beyond the limit tells that a list is cut.
     match question {
@@ -63,7 +64,7 @@ pub(super) async fn answer(
             let limit = limit.min(ROWS_MAX);
             let mut known = Vec::with_capacity(limit + 1);
             let asked = routing.ask_pipe(move |edge| {
-                let router = tenant.map_or(Some(&*edge.router), |id| edge.router.tenant_router(id));
+                let router = tenant.map_or(Some(&edge.router.own), |id| edge.router.vrf_of(id));
                 router.inspect(|router| router.list_neighbours(edge.now, limit + 1, &mut known));
                 known
             });
@@ -83,11 +84,11 @@ pub(super) async fn answer(
     Ok(answer)
 }
 
-/// Returns a copy of a tenant's router, as [`NodeState::present_router`] does for the node's.
-fn router_of(state: &NodeState, id: TenantId) -> Option<Router> {
+/// Returns a copy of a tenant's VRF, as [`NodeState::present_router`] does for the node's.
+fn vrf_of(state: &NodeState, id: TenantId) -> Option<Vrf> {
     let served = state.served().roster;
     let routing = &served.with_id(id)?.routing;
-    let mut router = state.present_router()?.of_tenant(id, routing.clone(), 0);
+    let mut router = state.present_router()?.own.of_tenant(id, routing.clone(), 0);
     router.catch_up(routing.layout.clone());
     Some(router)
 }
@@ -189,7 +190,7 @@ fn selects(to: Option<Destination>, prefix: Prefix) -> bool {
 }
 
 /// Returns the selected routes. That to an address comes first, and learned ones come last.
-fn routes(router: &Router, to: Option<Destination>, learned: &[RouteReport]) -> Vec<RouteRow> {
+fn routes(router: &Vrf, to: Option<Destination>, learned: &[RouteReport]) -> Vec<RouteRow> {
     let mut fixed = router.fixed_routes();
     fixed.retain(|it| selects(to, it.route.prefix));
     let name = |path: &RouteReport| {
@@ -229,7 +230,7 @@ fn routes(router: &Router, to: Option<Destination>, learned: &[RouteReport]) -> 
     rows
 }
 
-fn attachment(router: &Router, attachment: &Attachment) -> AttachmentRow {
+fn attachment(router: &Vrf, attachment: &Attachment) -> AttachmentRow {
     let Attachment { id, name, zone, link, vlan, .. } = attachment;
     let further = router.layout().link(*link).and_then(|link| link.name.clone());
     let interface = further.or_else(|| link.side().map(|it| format!("port.{}", side_name(it))));
@@ -247,7 +248,7 @@ fn bfd_of(layout: &Layout, station: Station) -> Option<String> {
     layout.gateway(station).filter(|it| it.has_bfd).map(|it| it.status.bfd().name().to_owned())
 }
 
-fn neighbour(router: &Router, known: &KnownNeighbour) -> NeighbourRow {
+fn neighbour(router: &Vrf, known: &KnownNeighbour) -> NeighbourRow {
     let (layout, Station { attachment, address }) = (router.layout(), known.station);
     let gateway = layout.gateway(known.station);
     NeighbourRow {

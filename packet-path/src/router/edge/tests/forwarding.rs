@@ -237,7 +237,7 @@ fn labelled_packets_wait_for_the_router_of_the_core() {
         let request = world.gets(101, udp("10.1.0.2", to).payload(&[]).build());
         assert_eq!(request.only().bytes[12..14], ethernet::TYPE_ARP.to_be_bytes());
     }
-    world.path.router.choose_gateways();
+    world.path.router.own.choose_gateways();
     assert_eq!(world.hears(CORE, "192.0.2.9").only().way(), (CORE, 0x77, vec![21]));
     let mut dropped = Vec::new();
     for _ in 0..8 {
@@ -250,13 +250,14 @@ fn labelled_packets_wait_for_the_router_of_the_core() {
 #[test]
 fn the_clusters_own_packets_take_the_routes_of_its_own_table() {
     let mut world = two();
-    let hop = |world: &World| world.path.router.route_to(&end("8.8.8.8", 0).address).unwrap().via;
-    let before = (hop(&world), world.path.router.route_changes());
+    let hop =
+        |world: &World| world.path.router.own.route_to(&end("8.8.8.8", 0).address).unwrap().via;
+    let before = (hop(&world), world.path.router.own.route_changes());
     assert_eq!(before.0, Some([192, 0, 2, 254].into()));
     world.route(0, "8.0.0.0/8", &[Way::Neighbour([192, 0, 2, 253].into())]);
-    world.path.router.follow(world.now);
+    world.path.router.own.follow(world.now);
     assert_eq!(hop(&world), Some([192, 0, 2, 253].into()));
-    assert!(world.path.router.route_changes() > before.1, "the kernel path ends its lines");
+    assert!(world.path.router.own.route_changes() > before.1, "the kernel path ends its lines");
 }
 
 #[test]

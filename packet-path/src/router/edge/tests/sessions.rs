@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::router::edge::SessionLanes;
-use crate::router::presence::Presence;
+use crate::router::vrf::presence::Presence;
 use crate::router::{Arrival, ChainAddresses};
 use nearstate_routing::edge::{PeerPlan, TableId};
 use nearstate_store::Doorbell;
@@ -106,10 +106,10 @@ fn any_node_sends_the_packets_of_the_speaker() {
     let waited = world.hears(102, "10.1.0.7").only().clone();
     assert_eq!(waited.bytes[IP_AT..], segment("10.1.0.1", "10.1.0.7").build()[IP_AT..]);
     assert_eq!(send(&mut world, 2, "10.1.0.1", "8.8.8.8").silent_drop(), DropReason::NoRoute);
-    world.path.router.presence = Presence::Hidden;
+    world.path.router.own.presence = Presence::Hidden;
     let hidden = send(&mut world, 0, "10.255.0.1", "10.255.0.9").only().clone();
     assert_eq!(hidden.bytes[6..12], world.path.router.station(Side::Outside).0);
-    world.path.router.set_standby(true);
+    world.path.router.own.set_standby(true);
     assert!(send(&mut world, 1, "10.1.0.1", "10.1.0.2").sent.is_empty());
     assert_eq!(world.path.counts[1].usage(), Default::default());
 }

@@ -3,11 +3,11 @@
 //! The longest prefix wins, and of equal ones the static route while its gateway answers. A learned
 //! route never takes hosts from a network on a link.
 
-use super::Router;
-use super::neighbours::Station;
-use super::routes::Place;
-use crate::frame::{AttachmentId, Frame, Mark};
+use crate::frame::AttachmentId;
 use crate::nf::topology::ZoneId;
+use crate::router::Vrf;
+use crate::router::neighbours::Station;
+use crate::router::routes::Place;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use nearstate_placement::Side;
 use nearstate_routing::{LinkId, Neighbour};
@@ -16,7 +16,7 @@ use nearstate_store::host::region::prefetch_value;
 
 /// The attachments by which a packet may leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scope {
+pub(in crate::router) enum Scope {
     Side(Side),
     Zone(ZoneId),
     Attachment(AttachmentId),
@@ -52,7 +52,7 @@ impl From<Station> for Neighbour {
     }
 }
 
-impl Router {
+impl Vrf {
     /// Returns the route of a packet that the chain sends to a side. `source` is asked only if
     /// the chain has uplinks.
     #[inline(always)]
@@ -68,17 +68,8 @@ impl Router {
         self.choose_by_topology(side, &source(), to)
     }
 
-    /// Whether an arrived packet has no route to a destination, whichever source it gets.
     #[inline]
-    pub(crate) fn lacks_route(&self, frame: &Frame, to: &Address) -> bool {
-        match self.has_tenants() && frame.mark().tenant != Mark::CLUSTER {
-            true => self.lacks_route_of_tenant(frame, to),
-            false => self.lacks_own_route(frame.side.opposite(), to),
-        }
-    }
-
-    #[inline]
-    pub(super) fn lacks_own_route(&self, side: Side, to: &Address) -> bool {
+    pub(in crate::router) fn lacks_own_route(&self, side: Side, to: &Address) -> bool {
         let zones = self.topology.zones.as_ref();
         let scope = zones.map_or(Scope::Side(side), |zones| Scope::Zone(zones.of(to)));
         self.best(scope, to).is_none() && !self.is_external(to)
@@ -98,7 +89,7 @@ impl Router {
     }
 
     #[inline(always)]
-    pub(super) fn admits(&self, scope: Scope, attachment: AttachmentId) -> bool {
+    pub(in crate::router) fn admits(&self, scope: Scope, attachment: AttachmentId) -> bool {
         self.interfaces.get(usize::from(attachment.0)).is_some_and(|interface| match scope {
             Scope::Side(side) => interface.side == Some(side),
             Scope::Zone(zone) => interface.zone == Some(zone),
@@ -108,7 +99,7 @@ impl Router {
 
     /// Returns the best route to a destination within a scope.
     #[inline(always)]
-    pub(super) fn best(&self, scope: Scope, to: &Address) -> Option<Choice> {
+    pub(in crate::router) fn best(&self, scope: Scope, to: &Address) -> Option<Choice> {
         self.best_at(self.layout.routes.place_of(to), scope, to)
     }
 
@@ -194,7 +185,7 @@ impl Router {
     /// Whether the best route to a destination leads back to this side. That is not so if the
     /// other side has an equally long prefix.
     #[inline(always)]
-    pub(super) fn leads_back(&self, place: Place, side: Side, to: &Address) -> bool {
+    pub(in crate::router) fn leads_back(&self, place: Place, side: Side, to: &Address) -> bool {
         let Some(back) = self.best_at(place, Scope::Side(side), to) else { return false };
         let on = self.best_at(place, Scope::Side(side.opposite()), to);
         on.is_none_or(|on| on.length < back.length)
@@ -209,7 +200,7 @@ impl Router {
 }
 
 /// The longest learned prefix leads only to attachments outside the scope.
-pub(super) struct OutOfScope;
+pub(in crate::router) struct OutOfScope;
 
 fn unspecified_like(address: &Address) -> IpAddr {
     match address.ipv4() {

@@ -1,13 +1,9 @@
 //! Decides what happens to a frame that arrives at the router.
 
 use super::choice::Scope;
-use super::detours::TYPE_PROBE;
-use super::errors::IcmpError;
-use super::interface::Interface;
-use super::layout::UnknownVlan;
-use super::tenants::PROBE_PORTS;
-use super::{Arrival, Router, destination, is_link_local, messages, source, wire};
-use crate::frame::Frame;
+use super::wire;
+use crate::edge_drop::EdgeDrop;
+use crate::frame::{Frame, Mark};
 use crate::packet::ends::Ends;
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
@@ -15,35 +11,52 @@ use crate::packet::headers::ipv6::{self, Ipv6Packet};
 use crate::packet::headers::{mpls, multicast_listener, neighbour, pcp, tcp, udp};
 use crate::packet::parsed::{Parsed, Transport};
 use crate::packet::{self, Verify};
+use crate::router::detours::{TYPE_PROBE, is_probe};
+use crate::router::errors::IcmpError;
+use crate::router::interface::Interface;
+use crate::router::layout::UnknownVlan;
+use crate::router::tenants::PROBE_PORTS;
+use crate::router::{Arrival, Vrf, destination, is_link_local, messages, source};
 use crate::verdict::DropReason;
 use nearstate_placement::Side;
 use nearstate_store::{Address, Time};
 
-impl Router {
-    /// Decides what happens to a frame. For a packet that goes to the pipe, this reduces the hop
-    /// count by one.
-    #[inline]
-    pub fn on_arrival(&mut self, now: Time, frame: &mut Frame) -> Arrival {
-        if self.has_tenants() {
-            return self.on_arrival_among_tenants(now, frame);
-        }
-        self.on_own_arrival(now, frame)
-    }
+/// What a VRF makes of a frame. Only the VRF of `default` has labels and detours.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::router) enum Received {
+    Decided(Arrival),
+    /// A frame from the core. Its label names a customer.
+    Labelled,
+    DetourProbe,
+}
 
+impl Received {
+    /// Returns the decision of a VRF that no router goes on with.
     #[inline(always)]
-    pub(super) fn on_own_arrival(&mut self, now: Time, frame: &mut Frame) -> Arrival {
+    pub(in crate::router) const fn alone(self) -> Arrival {
+        match self {
+            Self::Decided(arrival) => arrival,
+            Self::Labelled | Self::DetourProbe => Arrival::Taken,
+        }
+    }
+}
+
+impl Vrf {
+    /// Finds the attachment of a frame, and decides on it.
+    #[inline(always)]
+    pub(in crate::router) fn receive(&mut self, now: Time, frame: &mut Frame) -> Received {
         if !self.is_plain
             && let Err(reason) = self.attach(frame)
         {
-            return Arrival::Dropped(reason);
+            return Received::Decided(Arrival::Dropped(reason));
         }
         self.on_attached(now, frame)
     }
 
     #[inline(always)]
-    pub(super) fn on_attached(&mut self, now: Time, frame: &mut Frame) -> Arrival {
+    pub(in crate::router) fn on_attached(&mut self, now: Time, frame: &mut Frame) -> Received {
         let Some(header) = frame.as_slice().first_chunk::<IP_AT>() else {
-            return Arrival::ForPipe;
+            return Received::Decided(Arrival::ForPipe);
         };
         let header = EthernetFrame::new_unchecked(header);
         let to = header.destination();
@@ -53,41 +66,56 @@ impl Router {
             if from == interface.shared_mac {
                 self.presence.on_other_node();
             }
-            return Arrival::Dropped(DropReason::OwnFrame);
+            return Received::Decided(Arrival::Dropped(DropReason::OwnFrame));
         }
         if to != interface.shared_mac && to != interface.node_mac && !to.is_group() {
-            return Arrival::Dropped(DropReason::OtherStation);
+            return Received::Decided(Arrival::Dropped(DropReason::OtherStation));
         }
-        match header.ether_type() {
+        Received::Decided(match header.ether_type() {
             ethernet::TYPE_IPV4 => self.on_ipv4(now, frame, to.is_group()),
             ethernet::TYPE_IPV6 => self.on_ipv6(now, frame, to.is_group()),
             ethernet::TYPE_ARP => self.on_arp(now, frame),
-            ethernet::TYPE_VLAN => self.on_tagged(now, frame),
+            ethernet::TYPE_VLAN => return self.on_tagged(now, frame),
             ethernet::TYPE_SERVICE_VLAN => Arrival::Dropped(DropReason::OtherVlan),
-            mpls::ETHER_TYPE => self.on_labelled(now, frame, to.is_group()),
-            TYPE_PROBE => self.on_probe(now, frame),
+            mpls::ETHER_TYPE => return self.check_labelled(frame, to.is_group()),
+            TYPE_PROBE if is_probe(frame) => return Received::DetourProbe,
             _ => Arrival::ForPipe,
-        }
+        })
     }
 
     /// Processes a frame with a VLAN tag. A tag with VLAN 0 only carries a priority, and its frame
     /// belongs to the untagged network (IEEE 802.1Q).
     #[cold]
-    fn on_tagged(&mut self, now: Time, frame: &mut Frame) -> Arrival {
+    fn on_tagged(&mut self, now: Time, frame: &mut Frame) -> Received {
         let Some(tag) = frame.as_slice()[IP_AT..].first_chunk::<{ ethernet::TAG_BYTES }>() else {
-            return Arrival::ForPipe;
+            return Received::Decided(Arrival::ForPipe);
         };
         let [priority, number, next @ ..] = *tag;
         let has_another = ethernet::is_tag(u16::from_be_bytes(next));
         if has_another || !self.is_plain {
-            return Arrival::Dropped(DropReason::OtherVlan);
+            return Received::Decided(Arrival::Dropped(DropReason::OtherVlan));
         }
         if let vlan @ 1.. = u16::from_be_bytes([priority & 0xf, number]) {
             let unknown = UnknownVlan { link: frame.side.into(), vlan };
-            return Arrival::Dropped(self.on_unknown_vlan(unknown));
+            return Received::Decided(Arrival::Dropped(self.on_unknown_vlan(unknown)));
         }
         wire::remove_tag(frame);
-        self.on_own_arrival(now, frame)
+        self.receive(now, frame)
+    }
+
+    /// Checks where a frame with labels comes from. Without an edge the pipe drops it, as all that
+    /// is not IP.
+    #[inline(always)]
+    fn check_labelled(&self, frame: &mut Frame, is_group: bool) -> Received {
+        Received::Decided(if self.edge.is_none() {
+            Arrival::ForPipe
+        } else if self.tenant != Mark::CLUSTER || frame.side != Side::Outside {
+            Arrival::Dropped(frame.note_drop(EdgeDrop::LabelledInside))
+        } else if is_group {
+            Arrival::Dropped(DropReason::NotRouted)
+        } else {
+            return Received::Labelled;
+        })
     }
 
     #[inline]
@@ -224,7 +252,11 @@ impl Router {
     }
 
     /// Returns the side from which the pipe gets TCP and UDP packets of an attachment, if it does.
-    pub(super) fn side_for_pipe(&self, interface: &Interface, ends: Ends<Address>) -> Option<Side> {
+    pub(in crate::router) fn side_for_pipe(
+        &self,
+        interface: &Interface,
+        ends: Ends<Address>,
+    ) -> Option<Side> {
         let Ends { source, destination: to } = &ends;
         let side = self.side_between(interface, source, to).ok()?;
         let is_forwarded = match self.topology.zones {
@@ -271,7 +303,7 @@ impl Router {
         Arrival::ForPipe
     }
 
-    pub(super) fn is_service(&self, address: &Address) -> bool {
+    pub(in crate::router) fn is_service(&self, address: &Address) -> bool {
         self.services.binary_search(address).is_ok()
     }
 
@@ -325,7 +357,11 @@ impl Router {
 
     /// Processes a packet to the router itself. Besides its sessions it answers pings, and rejects
     /// TCP and UDP.
-    pub(super) fn on_packet_to_router(&mut self, now: Time, frame: &mut Frame) -> Arrival {
+    pub(in crate::router) fn on_packet_to_router(
+        &mut self,
+        now: Time,
+        frame: &mut Frame,
+    ) -> Arrival {
         if let Some(arrival) = self.on_session_packet(now, frame) {
             return arrival;
         }
@@ -381,37 +417,8 @@ impl Router {
         Arrival::Dropped(DropReason::NotRouted)
     }
 
-    /// Turns a packet that the pipe has dropped into an ICMP error for its sender, if the reason
-    /// calls for one. Returns whether it did. Drops are usually silent (RFC 5508 REQ-9). But
-    /// without this error a host would not learn that its tunnel has no external address.
-    #[inline]
-    pub fn on_dropped(&mut self, now: Time, frame: &mut Frame, reason: DropReason) -> bool {
-        reason == DropReason::AddressTaken
-            && self.reject_late(now, frame, IcmpError::Prohibited, reason)
-    }
-
-    /// Turns a packet that a function has rejected into "port unreachable". Returns whether it did.
-    #[cold]
-    pub(crate) fn on_rejected(&mut self, now: Time, frame: &mut Frame, reason: DropReason) -> bool {
-        self.reject_late(now, frame, IcmpError::PortUnreachable, reason)
-    }
-
-    #[cold]
-    pub(super) fn reject_late(
-        &mut self,
-        now: Time,
-        frame: &mut Frame,
-        error: IcmpError,
-        reason: DropReason,
-    ) -> bool {
-        self.answer_sender(frame, |router, frame| {
-            router.note_any_attachment(frame);
-            matches!(router.reject(now, frame, error, reason), Arrival::Refused(_))
-        })
-    }
-
     /// Replaces a frame with the ICMP error for its sender, if the sender may get one.
-    pub(super) fn reject(
+    pub(in crate::router) fn reject(
         &mut self,
         now: Time,
         frame: &mut Frame,
@@ -440,7 +447,7 @@ impl Router {
 
 /// Whether a frame is an ICMP echo request.
 #[cold]
-pub(super) fn is_ping(frame: &Frame) -> bool {
+pub(in crate::router) fn is_ping(frame: &Frame) -> bool {
     let parsed = packet::parse_with(frame.as_slice(), Verify::All);
     parsed.is_ok_and(|parsed| matches!(parsed.transport, Transport::Echo { request: true }))
 }

@@ -3,11 +3,11 @@
 //!
 //! Between these two steps a frame has no tag, and a note names its attachment.
 
-use super::Router;
-use super::interface::Interface;
-use super::layout::{UNTAGGED, UnknownVlan};
 use crate::frame::{AttachmentId, Frame, LinkNumber, NOTES_AT};
 use crate::packet::headers::ethernet::{self, HEADER_BYTES as IP_AT, TAG_BYTES};
+use crate::router::Vrf;
+use crate::router::interface::Interface;
+use crate::router::layout::{UNTAGGED, UnknownVlan};
 use crate::verdict::DropReason;
 use nearstate_placement::Side;
 
@@ -15,7 +15,7 @@ use nearstate_placement::Side;
 const TYPE_AT: usize = IP_AT - 2;
 const VLAN_BITS: u16 = 0xfff;
 
-impl Router {
+impl Vrf {
     /// Gives a frame that has arrived its attachment and its side, and removes its tag.
     #[inline(never)]
     pub(super) fn attach(&self, frame: &mut Frame) -> Result<(), DropReason> {
@@ -37,7 +37,7 @@ impl Router {
 
     /// Returns the interface of a frame that has arrived, and the VLAN in its tag.
     #[inline(always)]
-    pub(super) fn wire_of(&self, frame: &Frame) -> (LinkNumber, Option<u16>) {
+    pub(in crate::router) fn wire_of(&self, frame: &Frame) -> (LinkNumber, Option<u16>) {
         let link = if self.notes_links { frame.noted_link() } else { frame.side.into() };
         match frame.as_slice().get(TYPE_AT..IP_AT + TAG_BYTES) {
             Some(&[a, b, c, d, ..]) if u16::from_be_bytes([a, b]) == ethernet::TYPE_VLAN => {
@@ -50,26 +50,28 @@ impl Router {
     #[cold]
     pub(super) fn on_unknown_vlan(&self, unknown: UnknownVlan) -> DropReason {
         let waiting = &self.layout.board.unknown_vlans;
-        if self.role != super::Role::Copy && !waiting.is_full() {
+        if self.role != crate::router::Role::Copy && !waiting.is_full() {
             let _ = waiting.push(unknown);
         }
         DropReason::OtherVlan
     }
 
-    /// Prepares a frame of this router for the port: adds its tag, and names its interface. Call
-    /// it once, for each answer and each frame to send. Without VLANs and further attachments it
-    /// does nothing.
-    ///
-    /// # Errors
-    /// If the frame's attachment carries nothing any longer.
+    /// Does [`crate::router::Router::to_wire`] for a frame of this VRF.
     #[inline(always)]
-    pub fn to_wire(&self, frame: &mut Frame) -> Result<(), DropReason> {
-        if let Some(wire) = self.known_wire(frame) {
-            return put_on(frame, wire.link(), wire.vlan());
+    pub(in crate::router) fn put_on_wire(&self, frame: &mut Frame) -> Result<(), DropReason> {
+        if self.is_plain { Ok(()) } else { self.detach(frame) }
+    }
+
+    /// Reverses that.
+    pub(in crate::router) fn undo_wire(&self, frame: &mut Frame) {
+        if self.is_plain {
+            return;
         }
-        let router = if self.has_tenants() { self.router_of_wire(frame) } else { Some(self) };
-        let router = router.ok_or(DropReason::NoRoute)?;
-        if router.is_plain { Ok(()) } else { router.detach(frame) }
+        let Interface { vlan, side, .. } = *self.interface_of(frame);
+        frame.side = side.unwrap_or(frame.side);
+        if vlan != UNTAGGED {
+            remove_tag(frame);
+        }
     }
 
     #[inline(never)]
@@ -77,18 +79,6 @@ impl Router {
         let Interface { link, vlan, side, .. } = *self.interface_of(frame);
         side.ok_or(DropReason::NoRoute)?;
         put_on(frame, link, vlan)
-    }
-
-    /// Takes the tag from a frame again that the port has not accepted.
-    #[cold]
-    pub(crate) fn undo_wire(&self, frame: &mut Frame) {
-        let router = if self.has_tenants() { self.router_of_wire(frame) } else { Some(self) };
-        let Some(router) = router.filter(|router| !router.is_plain) else { return };
-        let Interface { vlan, side, .. } = *router.interface_of(frame);
-        frame.side = side.unwrap_or(frame.side);
-        if vlan != UNTAGGED {
-            remove_tag(frame);
-        }
     }
 
     /// Returns the attachment that a frame has come by, or that it will leave by once it is routed.
@@ -103,30 +93,28 @@ impl Router {
 
     /// Lets a frame leave by an attachment.
     #[inline(always)]
-    pub(super) fn direct(&self, frame: &mut Frame, attachment: AttachmentId) {
+    pub(in crate::router) fn direct(&self, frame: &mut Frame, attachment: AttachmentId) {
         if self.is_plain {
             frame.side = if attachment.0 == 0 { Side::Inside } else { Side::Outside };
         } else {
             frame.note_attachment(attachment);
         }
     }
-
-    /// Whether an answer to a packet that has been in the pipe must take the routes. Such a packet
-    /// may have come from another node, so its attachment is not known.
-    pub(crate) fn routes_late_answers(&self) -> bool {
-        !self.is_plain || self.has_tenants()
-    }
 }
 
 /// Removes the first tag of a frame that has one.
-pub(super) fn remove_tag(frame: &mut Frame) {
+pub(in crate::router) fn remove_tag(frame: &mut Frame) {
     frame.bytes.copy_within(TYPE_AT + TAG_BYTES..frame.len.into(), TYPE_AT);
     frame.len -= TAG_BYTES as u16;
 }
 
 /// Adds the tag of a VLAN to a frame, and names its interface.
 #[inline]
-fn put_on(frame: &mut Frame, link: LinkNumber, vlan: u16) -> Result<(), DropReason> {
+pub(in crate::router) fn put_on(
+    frame: &mut Frame,
+    link: LinkNumber,
+    vlan: u16,
+) -> Result<(), DropReason> {
     let length = usize::from(frame.len);
     if vlan != UNTAGGED {
         if !(IP_AT..=NOTES_AT - TAG_BYTES).contains(&length) {

@@ -5,20 +5,20 @@
 //! while its link or its BFD session is down. Gateways with a static Ethernet address get no
 //! requests.
 
-use super::layout::{self, GatewayStatus};
-use super::neighbours::Station;
+use crate::router::layout::{self, GatewayStatus};
+use crate::router::neighbours::Station;
 use nearstate_store::Time;
 use std::sync::Arc;
 
 /// Interval between the checks of a gateway that shares a prefix with another one.
-pub(super) const FAILOVER_CHECK_MS: u64 = 1000;
+pub(in crate::router) const FAILOVER_CHECK_MS: u64 = 1000;
 /// Interval between the checks of other gateways. Their result is only reported.
-pub(super) const CHECK_MS: u64 = 5000;
+pub(in crate::router) const CHECK_MS: u64 = 5000;
 const NEVER: Time = Time(u64::MAX);
 
 /// What the router knows about a gateway, the best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Reach {
+pub(in crate::router) enum Reach {
     Answers,
     Unknown,
     Silent,
@@ -50,7 +50,7 @@ impl Gateway {
 
 /// The watched gateways of a router.
 #[derive(Debug, Default)]
-pub(super) struct Gateways {
+pub(in crate::router) struct Gateways {
     /// Sorted by station.
     all: Vec<Gateway>,
     /// The earliest time of a check.
@@ -61,7 +61,7 @@ pub(super) struct Gateways {
 
 impl Gateways {
     /// Watches the gateways of a layout, and keeps what is known about those that stay.
-    pub(super) fn adopt(&mut self, wanted: &[layout::Gateway]) {
+    pub(in crate::router) fn adopt(&mut self, wanted: &[layout::Gateway]) {
         let next = |wanted: &layout::Gateway| {
             let known = self.find(wanted.station).filter(|known| known.check_at != NEVER);
             let (reach, check_at) = match known {
@@ -94,23 +94,23 @@ impl Gateways {
 
     /// Returns what is known about a gateway. One that is not watched counts as answering.
     #[inline]
-    pub(super) fn reach(&self, station: Station) -> Reach {
+    pub(in crate::router) fn reach(&self, station: Station) -> Reach {
         self.find(station).map_or(Reach::Answers, Gateway::reach)
     }
 
     /// Whether a gateway is silent or cut.
     #[inline]
-    pub(super) fn is_dead(&self, station: Station) -> bool {
+    pub(in crate::router) fn is_dead(&self, station: Station) -> bool {
         self.has_dead && self.reach(station) == Reach::Silent
     }
 
     /// Whether a gateway has not answered its last request.
-    pub(super) fn is_silent(&self, station: Station) -> bool {
+    pub(in crate::router) fn is_silent(&self, station: Station) -> bool {
         self.find(station).is_some_and(|one| one.reach == Reach::Silent)
     }
 
     /// Records a message of a neighbour, or a failed request. Returns whether a gateway changed.
-    pub(super) fn record(&mut self, now: Time, station: Station, reach: Reach) -> bool {
+    pub(in crate::router) fn record(&mut self, now: Time, station: Station, reach: Reach) -> bool {
         let Some(at) = self.position(station).filter(|at| self.all[*at].check_at != NEVER) else {
             return false;
         };
@@ -123,7 +123,7 @@ impl Gateways {
     }
 
     /// Sets which gateways are cut. Returns whether a gateway changed.
-    pub(super) fn cut(&mut self, is_cut: impl Fn(Station) -> bool) -> bool {
+    pub(in crate::router) fn cut(&mut self, is_cut: impl Fn(Station) -> bool) -> bool {
         let mut has_changed = false;
         for gateway in &mut self.all {
             let is_cut = is_cut(gateway.station);
@@ -136,7 +136,7 @@ impl Gateways {
     }
 
     /// Takes over what the first router has reported, for a copy that hears no answers.
-    pub(super) fn believe_reports(&mut self) {
+    pub(in crate::router) fn believe_reports(&mut self) {
         for gateway in &mut self.all {
             gateway.reach = if gateway.status.is_silent() { Reach::Silent } else { Reach::Answers };
         }
@@ -149,7 +149,7 @@ impl Gateways {
     }
 
     /// Returns when to call [`Gateways::next_due`].
-    pub(super) const fn next_deadline(&self) -> Option<Time> {
+    pub(in crate::router) const fn next_deadline(&self) -> Option<Time> {
         self.next_check
     }
 

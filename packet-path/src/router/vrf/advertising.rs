@@ -3,9 +3,6 @@
 //! All visible nodes send the same message from the shared addresses, so hosts see one router. A
 //! node that ends sends no last advertisement, because the router stays.
 
-use super::errors::{fill_checksum_v6, is_checksum_right_v6};
-use super::layout::Layout;
-use super::{Arrival, Output, Router, link_local, messages};
 use crate::config::router::{Advertisements, MTU_MIN, RouterSide};
 use crate::frame::{AttachmentId, Frame, FramePool};
 use crate::packet::ends::Ends;
@@ -13,10 +10,13 @@ use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_A
 use crate::packet::headers::ipv6::{self, Ipv6Packet};
 use crate::packet::headers::neighbour;
 use crate::packet::prefix::Prefix;
+use crate::router::errors::{fill_checksum_v6, is_checksum_right_v6};
+use crate::router::layout::Layout;
+use crate::router::{Arrival, Output, Vrf, link_local, messages};
 use core::net::Ipv6Addr;
 use nearstate_store::{Address, Time};
 
-pub(super) const ALL_ROUTERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 2);
+pub(in crate::router) const ALL_ROUTERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 2);
 const SOLICITATION: u8 = 133;
 const ADVERTISEMENT: u8 = 134;
 const SOLICITATION_BYTES_MIN: usize = 8;
@@ -42,7 +42,7 @@ const INTERVAL_MS_MIN: u64 = 3000;
 
 /// The advertisement of an attachment.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Advertisement {
+pub(in crate::router) struct Advertisement {
     /// The ICMPv6 message without its checksum.
     message: Vec<u8>,
     prefixes: Vec<Prefix>,
@@ -109,7 +109,11 @@ fn push_former_services(message: &mut Vec<u8>, before: &Advertisements, now: &Ad
 
 impl Advertisement {
     /// Returns the advertisement of an attachment, if it has one.
-    pub(super) fn new(on: &RouterSide, mac: MacAddress, before: Option<&Self>) -> Option<Self> {
+    pub(in crate::router) fn new(
+        on: &RouterSide,
+        mac: MacAddress,
+        before: Option<&Self>,
+    ) -> Option<Self> {
         // Until the next reload, a router that has stopped advertising says so to the hosts.
         let last = Advertisements { prefixes: Some(Vec::new()), lifetime_s: 0, ..<_>::default() };
         let config =
@@ -119,7 +123,7 @@ impl Advertisement {
         let former: Vec<Prefix> =
             earlier.filter(|old| !prefixes.contains(old)).take(FORMER_MAX).copied().collect();
         let flags = u8::from(config.managed) << 7 | u8::from(config.other) << 6;
-        let mut message = vec![ADVERTISEMENT, 0, 0, 0, super::errors::TTL, flags];
+        let mut message = vec![ADVERTISEMENT, 0, 0, 0, crate::router::errors::TTL, flags];
         message.extend(config.lifetime_s.to_be_bytes());
         // Hosts keep their own times for reachability and retransmission.
         message.extend([0; 8]);
@@ -179,12 +183,12 @@ fn advertisement(layout: &Layout, id: AttachmentId) -> Option<&Advertisement> {
 }
 
 impl Advertising {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(in crate::router) fn new(seed: u64) -> Self {
         Self { random: seed, ..Self::default() }
     }
 
     /// Keeps the timers of unchanged advertisements. The others are due at once.
-    pub(super) fn adopt(&mut self, before: &Layout, layout: &Layout) {
+    pub(in crate::router) fn adopt(&mut self, before: &Layout, layout: &Layout) {
         let timer = |attachment| {
             let known = self.timers.iter().find(|timer| timer.attachment == attachment);
             let is_same = advertisement(before, attachment) == advertisement(layout, attachment);
@@ -205,7 +209,7 @@ impl Advertising {
     }
 
     #[inline]
-    pub(super) const fn next_deadline(&self) -> Option<Time> {
+    pub(in crate::router) const fn next_deadline(&self) -> Option<Time> {
         self.due_at
     }
 
@@ -229,7 +233,7 @@ impl Advertising {
     }
 }
 
-impl Router {
+impl Vrf {
     /// Sends the advertisements that are due.
     pub(super) fn advertise(&mut self, now: Time, pool: &mut FramePool) {
         while self.has_room(pool)

@@ -17,7 +17,7 @@ const FRAGMENT_HEADER_BYTES: usize = 8;
 /// Maximum number of fragments: of the longest packet, for an MTU of 576 bytes (RFC 791).
 const FRAGMENTS_MAX: usize = FRAME_BYTES.div_ceil(576 - 60 - UNIT_BYTES);
 /// Fragments of a packet, in order.
-pub(super) type Fragments = ArrayVec<Frame, FRAGMENTS_MAX>;
+pub(in crate::router) type Fragments = ArrayVec<Frame, FRAGMENTS_MAX>;
 
 /// Fragments an IPv4 packet that is longer than `mtu`. The buffers come from the pool.
 ///

@@ -1,45 +1,27 @@
 //! Sends a packet that has left the pipe to its next hop.
 
 use super::choice::Choice;
-use super::errors::{self, IcmpError};
-use super::interface::Interface;
-use super::neighbours::Station;
-use super::{Output, Router, destination, fragmentation, source, write_macs};
+use super::fragmentation;
 use crate::frame::{Frame, FramePool};
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
 use crate::packet::headers::ipv6::Ipv6Packet;
 use crate::packet::parsed::Transport;
 use crate::packet::{self, Verify, mss, reset};
+use crate::router::errors::{self, IcmpError};
+use crate::router::interface::Interface;
+use crate::router::neighbours::Station;
+use crate::router::{Output, Vrf, destination, source, write_macs};
 use crate::verdict::DropReason;
 use nearstate_placement::Side;
 use nearstate_store::Time;
 
 /// A packet that is ready to be sent, `None` if it leaves later, or the dropped frame.
-pub(super) type Left = Result<Option<Frame>, (Frame, DropReason)>;
+pub(in crate::router) type Left = Result<Option<Frame>, (Frame, DropReason)>;
 
-impl Router {
-    /// Returns a packet ready to be sent, or `None` if it waits for its next hop or leaves in
-    /// fragments. With VLANs or further attachments it needs [`Router::to_wire`] as the last step.
-    ///
-    /// # Errors
-    /// Returns the dropped frame and the reason. Its sender gets an ICMP error if there is a buffer
-    /// for one.
-    #[inline]
-    pub fn on_leaving(
-        &mut self,
-        now: Time,
-        packet: (Frame, Time),
-        pool: &mut FramePool,
-    ) -> Result<Option<Frame>, (Frame, DropReason)> {
-        if self.has_tenants() {
-            return self.on_leaving_among_tenants(now, packet, pool);
-        }
-        self.on_own_leaving(now, packet, pool)
-    }
-
+impl Vrf {
     #[inline(always)]
-    pub(super) fn on_own_leaving(
+    pub(in crate::router) fn on_own_leaving(
         &mut self,
         now: Time,
         (frame, valid_until): (Frame, Time),
@@ -62,7 +44,7 @@ impl Router {
     }
 
     #[inline(always)]
-    pub(super) fn leave_by(
+    pub(in crate::router) fn leave_by(
         &mut self,
         now: Time,
         (mut frame, valid_until): (Frame, Time),
@@ -102,15 +84,9 @@ impl Router {
     }
 
     /// Whether a packet will leave in fragments, or may get labels.
-    #[must_use]
-    pub fn will_fragment(&self, frame: &Frame) -> bool {
+    pub(in crate::router) fn will_fragment(&self, frame: &Frame) -> bool {
         if self.treatment.has_vpn && frame.side == Side::Outside {
             return true;
-        }
-        if let Some(router) =
-            self.tenant_towards(frame, destination).and_then(|it| self.tenant_router(it))
-        {
-            return router.will_fragment(frame);
         }
         let (bytes, may_be_cut) = length(frame);
         let choice = || self.choose(frame.side, || source(frame), &destination(frame));
@@ -201,7 +177,7 @@ impl Router {
     }
 
     /// Cuts a packet that is longer than `mtu`, and queues what `leave` makes of each fragment.
-    pub(super) fn leave_in_fragments(
+    pub(in crate::router) fn leave_in_fragments(
         &mut self,
         (frame, valid_until): (Frame, Time),
         mtu: usize,
@@ -229,7 +205,7 @@ impl Router {
 /// Returns the length of a packet, and whether the router may fragment it. An IPv6 packet may be
 /// fragmented only if it was translated from IPv4.
 #[inline]
-pub(super) fn length(frame: &Frame) -> (usize, bool) {
+pub(in crate::router) fn length(frame: &Frame) -> (usize, bool) {
     let bytes = &frame.as_slice()[IP_AT..];
     if EthernetFrame::new_unchecked(frame.as_slice()).ether_type() != ethernet::TYPE_IPV4 {
         return (Ipv6Packet::new_unchecked(bytes).total_len(), frame.cut_as.is_some());

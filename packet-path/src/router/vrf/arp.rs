@@ -4,19 +4,19 @@
 //! An ARP reply to the shared Ethernet address reaches one node, and another node may have asked.
 //! So a node relays such a reply to all nodes, even if it waits for the same neighbour itself.
 
-use super::{Arrival, Router, errors, link_local, messages};
 use crate::frame::Frame;
 use crate::packet::headers::arp::{self, ArpMessage};
 use crate::packet::headers::ethernet::{EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
 use crate::packet::headers::ipv6::{self, Ipv6Packet};
 use crate::packet::headers::neighbour::{self, NeighbourMessage};
 use crate::router::neighbours::Station;
+use crate::router::{Arrival, Vrf, errors, link_local, messages};
 use crate::verdict::DropReason;
 use core::net::Ipv6Addr;
 use nearstate_placement::Side;
 use nearstate_store::{Address, Time};
 
-impl Router {
+impl Vrf {
     /// Processes an ARP message: answers requests for addresses of the router or the chain.
     pub(super) fn on_arp(&mut self, now: Time, frame: &mut Frame) -> Arrival {
         let Some(message) = ArpMessage::new_checked(&frame.as_slice()[IP_AT..]) else {
@@ -111,7 +111,9 @@ impl Router {
 
 /// Reads a neighbour discovery message and its sender. Returns `None` if the message was forwarded
 /// or its checksum is wrong.
-pub(super) fn read_neighbour_message(frame: &Frame) -> Option<(Ipv6Addr, NeighbourMessage)> {
+pub(in crate::router) fn read_neighbour_message(
+    frame: &Frame,
+) -> Option<(Ipv6Addr, NeighbourMessage)> {
     let packet = Ipv6Packet::new_checked(&frame.as_slice()[IP_AT..]).ok()?;
     let is_from_link =
         packet.next_header() == ipv6::PROTOCOL_ICMPV6 && packet.hop_limit() == neighbour::HOP_LIMIT;

@@ -14,22 +14,22 @@
 //! less than the time for which a released port rests, so no other host can have its port yet.
 //! Test: `a_waiting_packet_outlasts_its_lease_but_not_the_resolution`.
 
-use super::errors::IcmpError;
 use super::gateways::{NextHop, Reach};
-use super::interface::Interface;
-use super::layout::Conflict;
-use super::neighbours::{Lookup, RETRY_MS, Station};
 use super::requests::{Attempt, RESOLUTION_MS, Target, Waiting};
-use super::{OUTPUT_MAX, Output, Role, Router, destination, is_link_local, messages, source};
 use crate::frame::{BURST_MAX, Frame, FramePool};
 use crate::packet::headers::ethernet::{HEADER_BYTES as IP_AT, MacAddress};
 use crate::packet::headers::mpls;
+use crate::router::errors::IcmpError;
+use crate::router::interface::Interface;
+use crate::router::layout::Conflict;
+use crate::router::neighbours::{Lookup, RETRY_MS, Station};
+use crate::router::{OUTPUT_MAX, Output, Role, Vrf, destination, is_link_local, messages, source};
 use crate::verdict::DropReason;
 use nearstate_store::Time;
 use nearstate_store::limits::PORT_HOLD_DOWN_MS;
 
 /// Longest time between a packet's verdict and its departure, if it waits for its next hop.
-pub(super) const WAIT_MS: u64 = RESOLUTION_MS + RETRY_MS;
+pub(in crate::router) const WAIT_MS: u64 = RESOLUTION_MS + RETRY_MS;
 const _: () = assert!(10 * WAIT_MS < PORT_HOLD_DOWN_MS);
 /// Forms of a request.
 const FORMS: usize = 2;
@@ -40,7 +40,7 @@ fn lost(packet: Waiting) -> Output {
     Output::Dropped(packet.frame, DropReason::NeighbourSilent)
 }
 
-impl Router {
+impl Vrf {
     /// Whether a neighbour can have this address: it is on the link, or a route names it.
     pub(super) fn may_be_neighbour(&self, station: Station) -> bool {
         is_link_local(&station.address)
@@ -58,7 +58,7 @@ impl Router {
 
     /// Returns the Ethernet address of a next hop, and requests it again if its entry is old.
     #[inline(always)]
-    pub(super) fn mac_of(
+    pub(in crate::router) fn mac_of(
         &mut self,
         now: Time,
         hop: Station,
@@ -76,7 +76,7 @@ impl Router {
 
     /// Queues a packet until the address of its next hop is resolved.
     #[cold]
-    pub(super) fn wait_for_neighbour(
+    pub(in crate::router) fn wait_for_neighbour(
         &mut self,
         now: Time,
         hop: Station,
@@ -98,22 +98,21 @@ impl Router {
 
     /// Requests the address of a neighbour again, because its entry is old.
     #[cold]
-    pub(super) fn refresh(&mut self, now: Time, station: Station, pool: &mut FramePool) {
+    pub(in crate::router) fn refresh(&mut self, now: Time, station: Station, pool: &mut FramePool) {
         self.requests.open(now, self.target(station));
         self.send_requests(now, 1, pool);
     }
 
     /// Drops the packets that have waited longest for a next hop, to free `missing` buffers.
     #[cold]
-    pub(crate) fn free_buffers(&mut self, missing: usize) {
+    pub(in crate::router) fn free_buffers(&mut self, missing: usize) {
         // The buffers in the output queue are about to be free.
         let count = missing.saturating_sub(self.output.len());
         self.requests.give_up_packets(count, |packet| self.output.push_back(lost(packet)));
-        self.free_buffers_of_tenants(missing);
     }
 
     /// Drops the older half of the waiting packets, so that a scan loses more than one packet does.
-    pub(super) fn free_surplus_buffers(&mut self) {
+    pub(in crate::router) fn free_surplus_buffers(&mut self) {
         self.free_buffers(self.requests.waiting() / 2);
     }
 
@@ -199,7 +198,13 @@ impl Router {
 
     /// Stores the Ethernet address of a neighbour, and sends the packets that waited for it. An
     /// unknown neighbour is added only if it was requested, is a gateway, or has asked the router.
-    pub(super) fn learn(&mut self, now: Time, station: Station, mac: MacAddress, has_asked: bool) {
+    pub(in crate::router) fn learn(
+        &mut self,
+        now: Time,
+        station: Station,
+        mac: MacAddress,
+        has_asked: bool,
+    ) {
         if let Some(own) = self.layout.own(&station.address) {
             if own.is_of_node && own.mac != mac && self.role == Role::First {
                 self.layout.board.note_conflict(Conflict { address: own.address, by: mac });
@@ -235,7 +240,7 @@ impl Router {
     }
 
     /// Lets each prefix use its best gateway. Packets that wait for another one leave by that.
-    pub(super) fn choose_gateways(&mut self) {
+    pub(in crate::router) fn choose_gateways(&mut self) {
         self.route_changes += 1;
         let layout = self.layout.clone();
         for old in layout.gateways.iter().map(|gateway| gateway.station) {
@@ -263,7 +268,11 @@ impl Router {
 
     /// Sends a packet that has waited.
     fn send_waiting(&mut self, mut packet: Waiting, hop: Station, mac: MacAddress) {
-        super::write_macs(&mut packet.frame, self.interface(hop.attachment).shared_mac, mac);
+        crate::router::write_macs(
+            &mut packet.frame,
+            self.interface(hop.attachment).shared_mac,
+            mac,
+        );
         self.direct(&mut packet.frame, hop.attachment);
         self.output.push_back(Output::Send(packet.frame, packet.valid_until));
     }

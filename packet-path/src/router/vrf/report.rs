@@ -1,15 +1,16 @@
 //! What a router tells operators: its routes, its neighbours, and the way of a traced packet.
 
 use super::choice::{Choice, Origin, Scope};
-use super::layout::Attachment;
-use super::layout::{BfdStanding, UNTAGGED};
-use super::neighbours::{KnownNeighbour, Station};
-use super::routes::Route;
-use super::{IP_AT, Router, destination, source, wire};
+use super::wire;
 use crate::frame::{AttachmentId, Frame};
 use crate::nf::topology::Zones;
 use crate::packet::headers::{ethernet, ipv4, ipv6};
 use crate::packet::prefix::Prefix;
+use crate::router::layout::Attachment;
+use crate::router::layout::{BfdStanding, UNTAGGED};
+use crate::router::neighbours::{KnownNeighbour, Station};
+use crate::router::routes::Route;
+use crate::router::{IP_AT, Vrf, destination, source};
 use core::fmt;
 use core::net::IpAddr;
 use nearstate_placement::Side;
@@ -51,7 +52,7 @@ pub struct FixedRoute {
 
 const UP: &str = "up";
 
-impl Router {
+impl Vrf {
     /// Returns `up`, or why an attachment or a next hop on it carries nothing.
     pub fn state_of(&self, attachment: AttachmentId, via: Option<Address>) -> &'static str {
         let interface = self.interfaces.get(usize::from(attachment.0));
@@ -121,7 +122,7 @@ impl Router {
     }
 
     /// Returns the best route to an address on any side. Of equal ones that outside wins.
-    pub(super) fn best_anywhere(&self, to: &Address) -> Option<Choice> {
+    pub(in crate::router) fn best_anywhere(&self, to: &Address) -> Option<Choice> {
         if let Some(zones) = &self.topology.zones {
             return self.best(Scope::Zone(zones.of(to)), to);
         }
@@ -176,7 +177,7 @@ impl Router {
         let attachment = self.attachment_of_source(frame).filter(fits).unwrap_or(any);
         frame.note_attachment(attachment);
         // The arrival reports a frame that is too short or too long for its tag.
-        let _ = self.to_wire(frame);
+        let _ = self.put_on_wire(frame);
         attachment
     }
 

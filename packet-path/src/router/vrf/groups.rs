@@ -7,18 +7,18 @@
 //! address. A node never sends queries.
 
 use super::advertising::ALL_ROUTERS;
-use super::layout::Layout;
-use super::link_local;
 use crate::frame::AttachmentId;
 use crate::packet::headers::multicast_listener::ReportReason;
 use crate::packet::headers::neighbour;
+use crate::router::layout::Layout;
+use crate::router::link_local;
 use core::net::Ipv6Addr;
 use nearstate_store::{Address, Time};
 
 /// Reports that a starting node sends.
 const FIRST_REPORTS: u8 = 2;
 /// Minimum interval between two reports, however many queries arrive.
-pub(super) const REPORT_MS: u64 = 1000;
+pub(in crate::router) const REPORT_MS: u64 = 1000;
 
 /// Groups and pending reports of one attachment.
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ impl Membership {
 
 /// The groups of all attachments.
 #[derive(Debug, Default)]
-pub(super) struct Groups {
+pub(in crate::router) struct Groups {
     /// By the number of the attachment.
     all: Vec<Membership>,
     due_at: Option<Time>,
@@ -47,7 +47,7 @@ pub(super) struct Groups {
 
 impl Groups {
     /// Collects the groups of the router's own addresses and of the chain's external addresses.
-    pub(super) fn new(layout: &Layout, external: &[Address]) -> Self {
+    pub(in crate::router) fn new(layout: &Layout, external: &[Address]) -> Self {
         let is_v6 = |address: &Address| address.ipv4().is_none();
         let external: Vec<Address> = external.iter().copied().filter(is_v6).collect();
         let membership = |id| {
@@ -70,7 +70,7 @@ impl Groups {
     }
 
     /// Returns the groups of an attachment.
-    pub(super) fn of(&self, attachment: AttachmentId) -> &[Ipv6Addr] {
+    pub(in crate::router) fn of(&self, attachment: AttachmentId) -> &[Ipv6Addr] {
         self.all.get(usize::from(attachment.0)).map_or(&[], |one| &one.groups)
     }
 
@@ -95,7 +95,7 @@ impl Groups {
 
     /// Returns when to call [`Groups::next_due`].
     #[inline]
-    pub(super) const fn next_deadline(&self) -> Option<Time> {
+    pub(in crate::router) const fn next_deadline(&self) -> Option<Time> {
         self.due_at
     }
 

@@ -241,7 +241,7 @@ impl Router {
         number: Number,
         pool: &mut FramePool,
     ) {
-        let Some(tuple) = to.back().filter(|_| self.output.len() < OUTPUT_MAX) else { return };
+        let Some(tuple) = to.back().filter(|_| self.own.output.len() < OUTPUT_MAX) else { return };
         let Some(mut frame) = pool.take() else { return };
         // An ICMP error about an own frame would pass a chain that no longer translates it.
         (frame.side, frame.tag, frame.is_own) = (to.side(), 0, true);
@@ -249,7 +249,7 @@ impl Router {
         reset::write_frame(&mut frame, &tuple, number);
         let forever = Time(u64::MAX);
         match self.on_leaving(now, (frame, forever), pool) {
-            Ok(routed) => self.output.extend(routed.map(|frame| Output::Send(frame, forever))),
+            Ok(routed) => self.own.output.extend(routed.map(|frame| Output::Send(frame, forever))),
             Err((frame, _)) => pool.give(frame),
         }
     }

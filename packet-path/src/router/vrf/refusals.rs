@@ -1,22 +1,20 @@
 //! Turns a packet that cannot go on into an ICMP error, within the limits of such errors, or into
 //! a reset for its receiver.
 
-pub mod ended;
-
-use super::errors::{self, IcmpError};
-use super::interface::Interface;
-use super::{OUTPUT_MAX, Output, Router};
 use crate::frame::{Frame, FramePool, Mark, NOTES_AT};
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::headers::ipv4::Ipv4Packet;
 use crate::packet::headers::ipv6::Ipv6Packet;
 use crate::packet::headers::mpls;
 use crate::packet::{self, Verify, reset};
+use crate::router::errors::{self, IcmpError};
+use crate::router::interface::Interface;
+use crate::router::{OUTPUT_MAX, Output, Vrf};
 use crate::verdict::DropReason;
 use nearstate_store::pools::spec::BLOCK_PORTS;
 use nearstate_store::{Address, Time};
 
-impl Router {
+impl Vrf {
     pub(super) fn write_error(&mut self, now: Time, frame: &mut Frame, error: IcmpError) -> bool {
         let interface = *self.interface_of(frame);
         let ether_type = EthernetFrame::new_unchecked(frame.as_slice()).ether_type();
@@ -36,7 +34,7 @@ impl Router {
 
     /// Prepares a packet that has been in the pipe for an error from any attachment of its side.
     /// The error gets the right source when it leaves.
-    pub(super) fn note_any_attachment(&self, frame: &mut Frame) {
+    pub(in crate::router) fn note_any_attachment(&self, frame: &mut Frame) {
         if self.is_plain && !self.has_tenants() {
             return;
         }
@@ -77,24 +75,8 @@ impl Router {
         }
     }
 
-    /// Returns the ICMP error for an arrived packet without a route, if its sender may get one.
-    #[cold]
-    pub(crate) fn no_route_error(
-        &mut self,
-        now: Time,
-        frame: &Frame,
-        pool: &mut FramePool,
-    ) -> Option<Frame> {
-        let mut copy = copy_for_answer(frame, pool)?;
-        if self.reject_late(now, &mut copy, IcmpError::NoRoute, DropReason::NoRoute) {
-            return Some(copy);
-        }
-        pool.give(copy);
-        None
-    }
-
     /// A packet that has got its labels, or that the node has made, gets none.
-    pub(super) fn send_error_about(
+    pub(in crate::router) fn send_error_about(
         &mut self,
         now: Time,
         frame: &Frame,
@@ -119,7 +101,7 @@ impl Router {
     }
 }
 
-fn copy_for_answer(frame: &Frame, pool: &mut FramePool) -> Option<Frame> {
+pub(in crate::router) fn copy_for_answer(frame: &Frame, pool: &mut FramePool) -> Option<Frame> {
     let mut copy = pool.take()?;
     copy.bytes[..frame.len.into()].copy_from_slice(frame.as_slice());
     copy.bytes[NOTES_AT..].copy_from_slice(&frame.bytes[NOTES_AT..]);

@@ -16,7 +16,7 @@ use crate::packet::headers::ethernet::{self, MacAddress};
 use crate::packet::headers::neighbour::{self, NeighbourMessage};
 use crate::router::messages;
 use crate::router::neighbours::Station;
-use crate::router::{OUTPUT_MAX, Output, Role, Router};
+use crate::router::{OUTPUT_MAX, Output, Role, Vrf};
 use arrayvec::ArrayVec;
 use core::net::Ipv6Addr;
 use nearstate_store::{Address, Time};
@@ -25,21 +25,20 @@ use nearstate_store::{Address, Time};
 /// to the gateway, so neighbours do not resolve their addresses.
 const ANNOUNCED_MAX: usize = 64;
 
-impl Router {
+impl Vrf {
     /// Announces the shared addresses on all attachments, unless this node is hidden or muted.
-    pub fn announce(&mut self, pool: &mut FramePool) {
+    pub(in crate::router) fn announce(&mut self, pool: &mut FramePool) {
         self.begin_announcing();
-        self.tell_tenants(Self::begin_announcing);
         self.go_on_announcing(pool);
     }
 
-    fn begin_announcing(&mut self) {
+    pub(in crate::router) fn begin_announcing(&mut self) {
         self.announcing = Some(AttachmentId(0));
         self.advertising.begin_again();
     }
 
     /// Announces, and looks for other nodes, on as many attachments as there is room for.
-    pub(super) fn go_on_announcing(&mut self, pool: &mut FramePool) {
+    pub(in crate::router) fn go_on_announcing(&mut self, pool: &mut FramePool) {
         while let Some(id) = self.announcing {
             let is_over = usize::from(id.0) >= self.interfaces.len();
             if is_over || self.presence.is_hidden() || self.is_muted {

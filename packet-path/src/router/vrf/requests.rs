@@ -10,16 +10,16 @@
 //! **Invariant:** No scan keeps the router from resolving a gateway. Test:
 //! `a_scan_neither_replaces_nor_blocks_the_request_for_a_gateway`.
 
-use super::lists::{List, Lists, Place};
-use super::neighbours::{ATTEMPTS_MAX, RETRY_MS, Room, Station, TURN_MS, WAITING_EACH_MAX};
 use crate::frame::Frame;
+use crate::router::lists::{List, Lists, Place};
+use crate::router::neighbours::{ATTEMPTS_MAX, RETRY_MS, Room, Station, TURN_MS, WAITING_EACH_MAX};
 use hashbrown::HashTable;
 use nearstate_store::Time;
 
 /// Time after which an unanswered first request is sent in its other form.
-pub(super) const OTHER_FORM_MS: u64 = 20;
+pub(in crate::router) const OTHER_FORM_MS: u64 = 20;
 /// Time from the first request until a silent address counts as unreachable.
-pub(super) const RESOLUTION_MS: u64 = ATTEMPTS_MAX as u64 * RETRY_MS;
+pub(in crate::router) const RESOLUTION_MS: u64 = ATTEMPTS_MAX as u64 * RETRY_MS;
 /// Requests that newer ones may replace within [`TURN_MS`].
 const REPLACED_MAX: u64 = 64;
 
@@ -48,7 +48,7 @@ const SCHEDULE: [Step; ATTEMPTS_MAX as usize + 1] = [
 /// An address to resolve.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Target {
-    pub(super) station: Station,
+    pub(in crate::router) station: Station,
     pub(super) is_gateway: bool,
 }
 
@@ -65,14 +65,14 @@ struct Request {
 /// A packet that waits for the address of its next hop.
 #[derive(Debug)]
 pub(super) struct Waiting {
-    pub(super) frame: Frame,
+    pub(in crate::router) frame: Frame,
     /// Time until which the packet may leave.
-    pub(super) valid_until: Time,
+    pub(in crate::router) valid_until: Time,
 }
 
 /// The open requests of a router.
 #[derive(Debug)]
-pub(super) struct Requests {
+pub(in crate::router) struct Requests {
     places: HashTable<Place>,
     /// Random key of the hash function.
     key: u64,
@@ -91,17 +91,17 @@ impl Requests {
         Self::with_room(key, Room::OF_NODE)
     }
 
-    pub(super) fn frames_mut(&mut self) -> impl Iterator<Item = &mut Frame> {
+    pub(in crate::router) fn frames_mut(&mut self) -> impl Iterator<Item = &mut Frame> {
         self.packets.values_mut().map(|packet| &mut packet.frame)
     }
 
     /// Returns the number of waiting packets.
-    pub(super) const fn waiting(&self) -> usize {
+    pub(in crate::router) const fn waiting(&self) -> usize {
         self.packets.len()
     }
 
     /// Allocates all memory.
-    pub(super) fn with_room(key: u64, room: Room) -> Self {
+    pub(in crate::router) fn with_room(key: u64, room: Room) -> Self {
         // The gateways have their own places.
         let places = room.requests + room.gateways;
         Self {
@@ -121,7 +121,7 @@ impl Requests {
         self.places.find(station.hash(self.key), is_it).copied()
     }
 
-    pub(super) fn is_open(&self, station: Station) -> bool {
+    pub(in crate::router) fn is_open(&self, station: Station) -> bool {
         self.find(station).is_some()
     }
 
@@ -268,7 +268,7 @@ impl Requests {
 
     /// Returns when a request is to be sent or fails.
     #[inline]
-    pub(super) fn next_deadline(&self) -> Option<Time> {
+    pub(in crate::router) fn next_deadline(&self) -> Option<Time> {
         if self.places.is_empty() {
             return None;
         }

@@ -1,13 +1,13 @@
 //! Adapts a router to what changes while it runs: links, layouts, zones, BFD and learned routes.
 
 use super::groups::Groups;
-use super::interface::Interface;
-use super::layout::{BfdStanding, Layout};
-use super::neighbours::{Room, Station};
-use super::{ChainAddresses, MTU_USUAL, Output, Role, Router};
 use crate::frame::{AttachmentId, LinkNumber};
 use crate::nf::topology::Topology;
 use crate::port::LinkStatus;
+use crate::router::interface::Interface;
+use crate::router::layout::{BfdStanding, Layout};
+use crate::router::neighbours::{Room, Station};
+use crate::router::{ChainAddresses, MTU_USUAL, Output, Role, Vrf};
 use nearstate_placement::Side;
 use nearstate_store::{Address, Time};
 use std::sync::Arc;
@@ -22,10 +22,10 @@ pub(super) struct LearnedChanges {
     not_before: Time,
 }
 
-impl Router {
+impl Vrf {
     /// Replaces the addresses of the chain after a change of the settings. The router announces the
     /// new ones.
-    pub fn set_chain_addresses(&mut self, chain: ChainAddresses) {
+    pub(in crate::router) fn set_chain_addresses(&mut self, chain: ChainAddresses) {
         let ChainAddresses { mut external, mut services, answers_pcp } = chain;
         external.sort_unstable();
         services.sort_unstable();
@@ -49,7 +49,7 @@ impl Router {
     }
 
     /// Follows the zones and uplinks of a new chain.
-    pub fn set_topology(&mut self, topology: Topology) {
+    pub(in crate::router) fn set_topology(&mut self, topology: Topology) {
         let is_new = !self.topology.routes_like(&topology);
         self.topology = topology;
         if is_new {
@@ -91,7 +91,7 @@ impl Router {
     }
 
     /// Derives everything that depends on both the layout and the topology.
-    pub(super) fn derive_interfaces(&mut self) {
+    pub(in crate::router) fn derive_interfaces(&mut self) {
         let (layout, topology) = (&self.layout, &self.topology);
         let derive = |id: AttachmentId| {
             let known = self.interfaces.get(usize::from(id.0));
@@ -114,24 +114,24 @@ impl Router {
         self.derive_mtus();
     }
 
-    /// Sets the state of an interface. A configured MTU stays in force if it is lower.
-    pub(crate) fn set_link(&mut self, link: LinkNumber, status: LinkStatus) {
+    /// Sets the state of an interface, and returns whether that is new. A configured MTU stays in
+    /// force if it is lower.
+    pub(in crate::router) fn set_link(&mut self, link: LinkNumber, status: LinkStatus) -> bool {
         let known = &mut self.links[usize::from(link.0)];
         let status = LinkStatus { mtu: status.mtu.or(known.mtu), ..status };
-        if core::mem::replace(known, status) != status {
+        let is_new = core::mem::replace(known, status) != status;
+        if is_new {
             self.derive_mtus();
             self.neighbours.change_all();
-            self.transports.forget();
-            self.tell_tenants(|router| {
-                router.set_link(link, status);
-                router.follow_gateways();
-            });
         }
+        is_new
     }
 
-    #[cfg(test)]
-    pub(crate) fn set_link_mtu(&mut self, side: Side, mtu: usize) {
-        self.set_link(side.into(), LinkStatus { mtu: Some(mtu), is_down: false });
+    /// Takes the state of all interfaces from another VRF.
+    pub(super) fn copy_links(&mut self, other: &Self) {
+        for link in other.layout.link_numbers() {
+            self.set_link(link, other.links[usize::from(link.0)]);
+        }
     }
 
     fn derive_mtus(&mut self) {
@@ -152,11 +152,9 @@ impl Router {
 
     /// Starts again after a link has returned. Its switch has forgotten the multicast groups, and
     /// other devices may have the addresses of its neighbours now.
-    #[doc(hidden)]
-    pub fn on_link_return(&mut self) {
+    pub(in crate::router) fn on_link_return(&mut self) {
         self.groups.report_again();
         self.neighbours.doubt_all();
-        self.tell_tenants(Self::on_link_return);
     }
 
     /// Follows what other threads have found. Call this several times a second.
@@ -172,11 +170,12 @@ impl Router {
     }
 
     /// Avoids the gateways behind dead links and BFD sessions, and tells the chain's uplinks.
-    pub(super) fn follow_gateways(&mut self) {
+    pub(in crate::router) fn follow_gateways(&mut self) {
         let Self { layout, interfaces, gateways, .. } = self;
         let has_changed = gateways.cut(|station| {
-            let has_failed =
-                |it: &super::layout::Gateway| it.has_bfd && it.status.bfd() == BfdStanding::Down;
+            let has_failed = |it: &crate::router::layout::Gateway| {
+                it.has_bfd && it.status.bfd() == BfdStanding::Down
+            };
             interfaces[usize::from(station.attachment.0)].is_down
                 || layout.gateway(station).is_some_and(has_failed)
         });
@@ -199,7 +198,9 @@ impl Router {
     #[doc(hidden)]
     pub fn catch_up(&mut self, layout: Arc<Layout>) {
         self.adopt(layout.clone());
-        layout.link_numbers().for_each(|link| self.set_link(link, layout.board.link(link)));
+        for link in layout.link_numbers() {
+            self.set_link(link, layout.board.link(link));
+        }
         self.gateways.believe_reports();
         self.follow_gateways();
     }
