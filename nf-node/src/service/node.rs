@@ -10,7 +10,6 @@
 use super::alerts::Destination;
 use super::answers::Answers;
 use super::changes::inherited_settings::Heir;
-use super::changes::live_settings::{LiveSettings, load_first_stages};
 use super::changes::reload::{Reload, Reloader};
 use super::changes::shared_files;
 use super::changes::{old_key, own_domain, rebalancing, shard_count, timing_change};
@@ -37,7 +36,8 @@ use super::state::nonce::draw_nonce;
 use super::state::replicas::{self, Founding, Replicas};
 use super::state::system_view::SystemView;
 use super::store_half::StoreHalf;
-use super::tenants::{self, Follower, Meter};
+use super::tenants::live_settings::{LiveSettings, load_first_stages};
+use super::tenants::{self, LiveRoster, Meter};
 use super::{NodeError, Ready, Stop, directories, metrics};
 use crate::chain::Chain;
 use crate::config::founding_defaults::FoundingDefaults;
@@ -95,7 +95,7 @@ struct Node {
     half: StoreHalf,
     pipes: Pipes,
     live_settings: LiveSettings,
-    tenants: Follower,
+    tenants: LiveRoster,
     edge: EdgeTasks,
     meter: Meter,
     heir: Heir,
@@ -254,7 +254,7 @@ impl Node {
         let heir = Heir { last, lineage: identity.life.lineage, shape: used };
         identity.form_after(config, &half, heir.found(half.state(), config, offer)).await?;
         let (stages, chain) = load_first_stages(half.state(), chain, config).await?;
-        let (identity, seed, tenants) = (&identity, nonce, Follower::prepare(half.state()).await);
+        let (identity, seed, tenants) = (&identity, nonce, LiveRoster::prepare(half.state()).await);
         let parts =
             PipeParts { stages, chain, ports, router, caches, alerts, tenants, identity, seed };
         Self::with_pipe(config, half, parts, cluster, metrics, heir).await.map(StartOutcome::Node)
@@ -374,7 +374,7 @@ struct Tasks<'a> {
     announcer: Announcer,
     keeper: Option<&'a MapKeeper>,
     live_settings: LiveSettings,
-    tenants: Follower,
+    tenants: LiveRoster,
     edge: EdgeTasks,
     meter: &'a Meter,
     heir: Heir,

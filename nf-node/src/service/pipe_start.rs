@@ -7,13 +7,13 @@ use super::NodeError;
 use super::alerts::Destination;
 use super::alerts::writer::{AlertWriter, SharedAlertWriter};
 use super::answers::packet_sender::{PacketSender, PipeEnd};
-use super::changes::live_settings::LiveSettings;
 use super::join::identify::Identity;
 use super::routing::{Opener, Routing};
 use super::state::kernel::{Kernel, KernelView};
 use super::state::node_state::PipeViews;
 use super::store_half::StoreHalf;
-use super::tenants::{Follower, TenantPipe};
+use super::tenants::live_settings::LiveSettings;
+use super::tenants::{InstalledPipe, Installer, LiveRoster};
 use crate::config::chain::{ChainConfig, Remote};
 use crate::config::node::NodeConfig;
 use crate::counters::Counters;
@@ -54,7 +54,7 @@ pub(super) struct PipeParts<'a> {
     pub(super) caches: FlowCaches,
     pub(super) alerts: Destination,
     /// Has the chains of the tenants.
-    pub(super) tenants: Follower,
+    pub(super) tenants: LiveRoster,
     pub(super) identity: &'a Identity,
     /// Random number of this process.
     pub(super) seed: u64,
@@ -93,7 +93,7 @@ impl Pipes {
         config: &NodeConfig,
         half: &StoreHalf,
         parts: PipeParts<'_>,
-    ) -> Result<(Self, LiveSettings, Follower), NodeError> {
+    ) -> Result<(Self, LiveSettings, LiveRoster), NodeError> {
         let PipeParts { stages, chain, ports, mut router, caches, alerts, identity, seed, .. } =
             parts;
         let mut alerts = AlertWriter::new(half.state().alerts.clone(), &config.name, alerts)?;
@@ -116,7 +116,7 @@ impl Pipes {
         let opener = Opener::new(&config.port, &ports, kernel.hooks());
         let mut pipes =
             Self { all: Vec::new(), stop: Arc::default(), bells: bells.clone(), kernel, opener };
-        let (mut updates, mut ways) = (Vec::new(), Vec::new());
+        let mut ways = Vec::new();
         let count = ports.len() as u64;
         warn_of_many_pipes(identity, ports.len());
         let siblings = siblings(&bells, half);
@@ -142,22 +142,22 @@ impl Pipes {
                 super::ports::report_shortage(config, count as usize, &pipe.counters());
             }
             alerts.add_pipe(pipe.counters(), bell.clone());
-            updates.push((pipe.updates(), bell.clone()));
-            let maker = pipe.tenant_chain_maker();
+            let updates = pipe.updates();
             let next = router.as_ref().filter(|_| number + 1 < count);
             let next = next.map(|router| router.beside(seed.wrapping_add(number + 1)));
             let wires = Wires { port, router: core::mem::replace(&mut router, next), forwarding };
             let name = format!("pipe-{number}");
             let started = spawn_member(&name, pipe, wires, sibling, pipes.stop.clone());
             let started = started.map_err(NodeError::Thread)?;
-            ways.push(TenantPipe { errands: started.errands.clone(), bell, maker });
+            ways.push(InstalledPipe { errands: started.errands.clone(), bell, updates });
             pipes.all.push(started);
         }
         let alerts = SharedAlertWriter(Arc::new(alerts.into()));
         alerts.serve(&chain).map_err(NodeError::Thread)?;
         half.state().pipes.get_or_init(|| pipes.views(config, router_copy, detours, seed));
-        let settings = LiveSettings::new(updates, chain, identity).with_alerts(alerts.clone());
-        Ok((pipes, settings, parts.tenants.with_pipes(ways, alerts)))
+        let installer = Installer::new(ways, Some(alerts));
+        let settings = LiveSettings::with_installer(installer.clone(), chain, identity);
+        Ok((pipes, settings, parts.tenants.with_installer(installer)))
     }
 
     fn views(

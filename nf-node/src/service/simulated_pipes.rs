@@ -4,14 +4,14 @@
 #![doc(hidden)]
 
 use super::changes::cluster_level::tell_chains;
-use super::changes::live_settings::{LiveSettings, first_stages};
 use super::join::identify::Identity;
 use super::packet_parts::make_router;
 use super::routing::{Opener, Routing};
 use super::state::kernel::KernelView;
 use super::state::node_state::PipeViews;
 use super::store_half::StoreHalf;
-use super::tenants::{self, Follower, Meter, TenantPipe};
+use super::tenants::live_settings::{LiveSettings, first_stages};
+use super::tenants::{self, InstalledPipe, Installer, LiveRoster, Meter};
 use super::{NodeError, features};
 use crate::chain::Chain;
 use crate::config::node::NodeConfig;
@@ -75,36 +75,36 @@ impl StoreHalf {
         let further: Vec<_> = pipes[1..].iter().map(|it| router.beside(it.settings.seed)).collect();
         let routers = core::iter::once(router).chain(further);
         let mut drivers = Vec::new();
-        let mut updates = Vec::new();
         let mut ways = Vec::new();
         for ((parts, router), sibling) in pipes.into_iter().zip(routers).zip(Sibling::group(&bells))
         {
             let SimulatedPipe { access, settings, port, bell } = parts;
             let pipe = Pipe::new(stages.clone(), access, settings);
-            updates.push((pipe.updates(), bell.clone()));
-            let maker = pipe.tenant_chain_maker();
+            let updates = pipe.updates();
             let wires = Wires { port, router: Some(router), forwarding: None };
             let driver = SteppedDriver::new(pipe, wires, sibling);
-            ways.push(TenantPipe { errands: driver.errands(), bell, maker });
+            ways.push(InstalledPipe { errands: driver.errands(), bell, updates });
             drivers.push(driver);
         }
         self.state().pipes.get_or_init(|| views(config, &drivers, copy, bells.clone(), seed));
         let meter = Meter::new(self.state(), seed, identity.disk.clone());
-        let settings = LiveSettings::new(updates, chain, identity);
-        let tasks = self.tasks_of_pipes(settings, Follower::simulated(ways), meter);
+        let installer = Installer::new(ways, None);
+        let settings = LiveSettings::with_installer(installer.clone(), chain, identity);
+        let tasks =
+            self.tasks_of_pipes(settings, LiveRoster::default().with_installer(installer), meter);
         Ok(SimulatedPipes { drivers, tasks })
     }
 
     fn tasks_of_pipes(
         self: &Arc<Self>,
         mut settings: LiveSettings,
-        mut follower: Follower,
+        mut roster: LiveRoster,
         meter: Meter,
     ) -> Vec<BoxFuture<'static, ()>> {
         let [first, second, third] = [(); 3].map(|()| self.clone());
         vec![
             async move { settings.follow(&first).await }.boxed(),
-            async move { tenants::run(second.state(), &mut follower, &meter).await }.boxed(),
+            async move { tenants::run(second.state(), &mut roster, &meter).await }.boxed(),
             async move {
                 join(features::run(third.state()), tell_chains(third.state())).await;
             }

@@ -7,8 +7,7 @@
 use super::NodeError;
 pub use super::answers::Answers;
 use super::answers::dispatcher::Dispatcher;
-pub use super::changes::live_settings::LiveSettings;
-use super::changes::{address_keeper, cluster_level, live_settings};
+use super::changes::{address_keeper, cluster_level};
 use super::join::form;
 use super::join::identify::Identity;
 use super::members::moved_members::MovedMembers;
@@ -20,6 +19,8 @@ use super::state::fetch_settings;
 use super::state::node_state::NodeState;
 pub use super::state::replicas::{replica_of_system, system_replica, system_setup};
 pub use super::state::system_view::SystemView;
+use super::tenants::live_settings;
+pub use super::tenants::live_settings::LiveSettings;
 use crate::chain::Chain;
 use crate::config::chain::ChainConfig;
 use crate::config::node::{NodeConfig, Start};

@@ -49,7 +49,8 @@ impl<C: Stages> ChainUpdates<C> {
         }
     }
 
-    pub(super) fn tenant_chain_maker(&self) -> TenantChainMaker {
+    #[doc(hidden)]
+    pub fn tenant_chain_maker(&self) -> TenantChainMaker {
         TenantChainMaker { pipe: self.pipe, counters: self.counters.clone() }
     }
 

@@ -539,6 +539,22 @@ mod tests {
     }
 
     #[test]
+    fn the_denying_rule_stands_below_the_read_whether_rules_count_or_not() {
+        for counts in [false, true] {
+            let chain = chain(&format!(
+                "functions = ['firewall']\n[firewall]\ncount_rules = {counts}\n\
+                 rules = ['allow out tcp', 'deny out udp']"
+            ));
+            let found = Found { entry: None, shard: ShardId(1), access: Some(Access::Local) };
+            let packet = (Side::Inside, &udp(INSIDE, OUTSIDE)[..]);
+            let records =
+                trace_packet(&chain, &chain.steering(7), Time(5), packet, &mut |_, _| Some(found));
+            let text = text_of(&records);
+            assert!(text.contains("\n  rule    number 2: deny out udp\n"), "{text}");
+        }
+    }
+
+    #[test]
     fn a_new_flow_through_firewall_and_nat_needs_one_transaction() {
         let chain = chain(
             "functions = [\"firewall\", \"nat\"]\n[firewall]\n\

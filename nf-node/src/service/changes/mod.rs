@@ -5,7 +5,6 @@ pub(crate) mod address_keeper;
 mod arrival_ledger;
 pub(crate) mod cluster_level;
 pub(crate) mod inherited_settings;
-pub(crate) mod live_settings;
 pub(crate) mod new_addresses;
 pub(crate) mod new_document;
 pub(super) mod new_functions;

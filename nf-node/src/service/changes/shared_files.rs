@@ -125,7 +125,7 @@ async fn named_in(document: &str) -> Result<BTreeSet<Digest>, Refusal> {
 }
 
 /// Returns the files that a document names.
-pub(super) async fn gather(cluster: &Cluster, document: &str) -> Result<Vec<FileContent>, Refusal> {
+pub(crate) async fn gather(cluster: &Cluster, document: &str) -> Result<Vec<FileContent>, Refusal> {
     let mut files = Vec::new();
     for digest in named_in(document).await? {
         files.push(find(cluster, digest, None).await?);
@@ -134,11 +134,11 @@ pub(super) async fn gather(cluster: &Cluster, document: &str) -> Result<Vec<File
 }
 
 /// Returns the document in force, which is empty at level 0.
-pub(super) fn newest_document(settings: &Settings) -> &str {
+pub(crate) fn newest_document(settings: &Settings) -> &str {
     settings.newest().map_or("", |newest| &newest.document)
 }
 
-pub(super) async fn save(cluster: &Cluster, files: &[FileContent]) -> Result<(), Refusal> {
+pub(crate) async fn save(cluster: &Cluster, files: &[FileContent]) -> Result<(), Refusal> {
     for content in files {
         let content = content.clone();
         at_shelf(cluster, move |shelf| shelf.save(&content)).await?.map_err(Refusal::for_good)?;
@@ -187,7 +187,7 @@ async fn hold(cluster: &Cluster, node: NodeId, content: &FileContent) -> Option<
 }
 
 /// Forgets the files that neither the recent versions nor the `offered` document name.
-pub(super) async fn sweep(cluster: &Cluster, settings: Arc<Settings>, offered: String) {
+pub(crate) async fn sweep(cluster: &Cluster, settings: Arc<Settings>, offered: String) {
     let swept = at_shelf(cluster, move |shelf| {
         let mut kept = digests_in(&offered);
         let recent = settings.versions.iter().rev().take(VERSIONS_WITH_FILES_MAX);

@@ -400,6 +400,7 @@ impl TypedQuestion for LiveQuestion {
 
     fn terms(&self) -> Terms {
         Terms::reads(match self {
+            Self::OfTenant { question, .. } => return question.terms(),
             Self::Prepare { .. } => PREPARE_TIMEOUT,
             Self::BackendCensus {} => TABLE_TIMEOUT,
             _ => ANSWER_TIMEOUT,

@@ -186,7 +186,7 @@ impl Routing {
         let adopt = |(pipe, changes): (_, LinkChanges)| {
             let layout = layout.clone();
             run_errand(pipe, move |edge| {
-                edge.router.adopt(layout);
+                edge.router.own.adopt(layout);
                 if has_return {
                     edge.router.on_link_return();
                 }
@@ -332,7 +332,10 @@ impl Routing {
     /// Tells the peers of these sessions that their node has died. Returns how many it could tell.
     pub(crate) async fn report_dead(&self, sessions: Vec<BfdEnds>) -> usize {
         let tell = move |edge: &mut Edge<'_>| {
-            sessions.iter().filter(|it| edge.router.report_dead(edge.now, it, edge.pool)).count()
+            sessions
+                .iter()
+                .filter(|it| edge.router.own.report_dead(edge.now, it, edge.pool))
+                .count()
         };
         self.tell_first(tell).await.unwrap_or(0)
     }
@@ -376,7 +379,7 @@ impl Routing {
             self.wait_for(CLOSE_TIMEOUT, |status| status.is_closed).await;
         }
         if self.layout().gateways.iter().any(|gateway| gateway.has_bfd) {
-            self.ask_pipe(|edge| edge.router.end_sessions()).await;
+            self.ask_pipe(|edge| edge.router.own.end_sessions()).await;
         }
     }
 

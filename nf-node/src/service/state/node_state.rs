@@ -127,7 +127,7 @@ impl NodeState {
         let chain = self.served().default.chain;
         router.set_chain_addresses(chain.router_addresses());
         router.set_topology(chain.topology());
-        router.catch_up(self.routing()?.layout());
+        router.own.catch_up(self.routing()?.layout());
         Some(router)
     }
 

@@ -7,7 +7,9 @@ mod changes;
 mod customers;
 mod edge_changes;
 mod edge_status;
-mod follower;
+mod installer;
+mod live_roster;
+pub(crate) mod live_settings;
 mod meter;
 mod rollback;
 mod room;
@@ -18,7 +20,8 @@ mod terms_keeper;
 mod tests;
 
 pub(crate) use edge_status::{counts as edge_counts, events as edge_events};
-pub(crate) use follower::{Follower, TenantPipe};
+pub(crate) use installer::{InstalledPipe, Installer};
+pub(crate) use live_roster::LiveRoster;
 pub(crate) use meter::Meter;
 pub(crate) use status::of_node;
 
@@ -35,10 +38,10 @@ const ROSTER_WAIT_MS: u32 = 5_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs all tasks for tenants. Never ends.
-pub(crate) async fn run(state: &NodeState, follower: &mut Follower, meter: &Meter) {
+pub(crate) async fn run(state: &NodeState, roster: &mut LiveRoster, meter: &Meter) {
     tokio::select! {
         () = follow_roster(state) => {}
-        () = follower.run(state) => {}
+        () = roster.run(state) => {}
         () = terms_keeper::run(state) => {}
         () = shares::run(state) => {}
         () = rollback::run(state) => {}

@@ -143,6 +143,7 @@ fn same_type<From: Any, To: Any>(parts: Box<From>) -> Box<To> {
 }
 
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
+    #[doc(hidden)]
     pub fn tenant_chain_maker(&self) -> TenantChainMaker {
         self.updates.tenant_chain_maker()
     }

@@ -12,7 +12,7 @@ use nearstate_store::mutant::AnyMutant;
 const OPEN: &str = "functions = ['firewall']";
 const CLOSED: &str = "functions = ['firewall']\n[firewall]\nrules = ['deny out udp port 53']";
 /// The packets of this chain pass a function of the interface.
-const COUNTED: &str = "functions = ['firewall']\n[firewall]\ncount_rules = true";
+const EXTENDED: &str = "functions = ['firewall', 'tftp']";
 
 fn packet(side: Side, host: u8) -> Vec<u8> {
     let ends = [Endpoint::v4([10, 0, 0, host], 4000), Endpoint::v4([192, 0, 2, 1], 53)];
@@ -23,7 +23,7 @@ fn packet(side: Side, host: u8) -> Vec<u8> {
 fn judge_apart(seed: u64) -> Result<(), String> {
     let mut dice = Dice::new(seed);
     let mut nodes = Nodes::new(2, OPEN, dice.roll(40), 64).with_caches();
-    for (tenant, chain) in [(1, OPEN), (2, CLOSED), (3, COUNTED), (4, OPEN)] {
+    for (tenant, chain) in [(1, OPEN), (2, CLOSED), (3, EXTENDED), (4, OPEN)] {
         nodes.put_tenant(tenant, chain);
     }
     let mut is_open = [[false; 3]; 5];
@@ -60,7 +60,7 @@ fn the_mutant_with_a_flow_cache_without_tenants_is_found() {
 #[test]
 fn a_tenant_goes_while_its_packets_wait() {
     let mut nodes = Nodes::new(1, OPEN, 100, 64);
-    nodes.put_tenant(1, COUNTED);
+    nodes.put_tenant(1, EXTENDED);
     nodes.tenant = 1;
     (0..5).for_each(|tag| nodes.push(0, tag, Side::Inside, &packet(Side::Inside, tag as u8 + 1)));
     nodes.put_tenant(1, OPEN);

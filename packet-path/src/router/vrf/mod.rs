@@ -96,7 +96,7 @@ pub struct Vrf {
     advertising: Advertising,
     /// Whether another cluster has the shared addresses.
     pub(super) is_standby: bool,
-    groups: Groups,
+    pub(super) groups: Groups,
     error_limit: ErrorLimit,
     pub(super) output: VecDeque<Output>,
     /// The tenant that it belongs to.

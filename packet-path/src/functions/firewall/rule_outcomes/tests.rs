@@ -56,3 +56,50 @@ fn only_a_rule_with_its_type_stops_an_error_about_an_open_flow() {
         assert_eq!(matches!(fate, Fate::Left(..)), passes, "{kind:?}");
     }
 }
+
+/// Sends packets of each kind that a rule decides. Returns their fates, the counts and the log.
+fn outcomes(functions: &str) -> Vec<String> {
+    let rules = [
+        "reject in tcp port 22 log name ssh",
+        "deny out udp port 19 name chargen",
+        "allow in icmp type time-exceeded log name hops",
+        "deny in icmp type destination-unreachable log name errors",
+        "allow out any log name out",
+    ];
+    let nat = "nat.addresses = ['198.19.0.0/30']\nnat.untranslated = ['192.0.2.0/24']\n\
+               nat.static = [{ protocol = 'tcp', external = '198.19.0.1:22', inside = '10.0.0.9:22' }]";
+    let settings = settings(&rules).replace("'firewall'", functions) + nat;
+    let mut cluster = TestCluster::new(&settings).unwrap();
+    let syn = |from, to| PacketBuilder::tcp(from, to).flags(SYN).build();
+    let datagram = PacketBuilder::udp(HOST, WEB).build();
+    let forward = Endpoint::v4([198, 19, 0, 1], 22);
+    let packets = [
+        (Inside, syn(HOST, WEB)),
+        (Inside, syn(HOST, WEB)),
+        (Inside, datagram.clone()),
+        (Inside, PacketBuilder::udp(HOST, Endpoint { port: 19, ..WEB }).build()),
+        (Outside, PacketBuilder::icmp_error(WEB, (11, 0), &datagram).build()),
+        (Outside, PacketBuilder::icmp_error(WEB, (3, 3), &datagram).build()),
+        (Outside, syn(WEB, forward)),
+        // A hairpin, which the rules reject on its way in.
+        (Inside, syn(HOST, forward)),
+    ];
+    let mut seen = Vec::new();
+    for (node, (side, packet)) in (0..3).cycle().zip(packets) {
+        seen.push(match cluster.send(node, side, &packet) {
+            Fate::Left(side, _) => format!("leaves {side:?}"),
+            other => format!("{other:?}"),
+        });
+    }
+    let counts =
+        [("allowed", "out"), ("allowed", "hops"), ("denied", "chargen"), ("denied", "ssh")];
+    assert_eq!(counts.map(|(name, label)| cluster.count(name, label)), [3, 1, 1, 2], "{seen:#?}");
+    seen.push(cluster.count("denied", "errors").to_string());
+    seen.extend(cluster.take_log());
+    seen
+}
+
+#[test]
+fn rules_have_the_same_outcomes_with_and_without_other_stages() {
+    assert_eq!(outcomes("'firewall', 'nat'"), outcomes("'firewall', 'nat', 'tftp'"));
+}

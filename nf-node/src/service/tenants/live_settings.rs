@@ -1,4 +1,4 @@
-//! Applies new versions of the cluster's settings to the running pipes.
+//! Follows the cluster's settings: saves each version, and builds the chain of `default`.
 //!
 //! A node saves a version before it uses it. So a version that all nodes use survives their end.
 //!
@@ -6,16 +6,15 @@
 //! on this node, the old chain stays, and packets that need the new one wait. Test:
 //! `a_version_that_a_node_cannot_use_gives_no_chain`.
 
-use super::shared_files::{self, newest_document};
+use super::installer::{ClusterSteering, Installation, InstalledPipe, Installer};
 use crate::chain::Chain;
 use crate::config::chain::ChainConfig;
 use crate::config::files::{FileContent, digests_in};
 use crate::config::node::NodeConfig;
-use crate::config::settings_change::keeps_decisions;
 use crate::config::tenant::DEFAULT_TENANT;
 use crate::pipe::{ChainUpdates, SteeredChain};
 use crate::service::alerts::signatures::signatures_of;
-use crate::service::alerts::writer::SharedAlertWriter;
+use crate::service::changes::shared_files::{self, newest_document};
 use crate::service::join::durable_files::NodeDirectory;
 use crate::service::join::identify::Identity;
 use crate::service::join::last_settings::LastSettings;
@@ -39,16 +38,14 @@ type WayToPipe = (Arc<ChainUpdates<SteeredChain>>, Arc<Doorbell>);
 
 /// Follows the settings for the pipes of a node.
 pub struct LiveSettings {
-    pipes: Vec<WayToPipe>,
-    /// The configuration of their present chain.
+    installer: Installer,
+    /// The configuration of the present chain.
     config: Arc<ChainConfig>,
     /// Directory of a durable node, which needs the settings at its next start.
     disk: Option<NodeDirectory>,
     /// Gets the newest document, for the next cluster.
     last: Option<Arc<LastSettings>>,
     lineage: u64,
-    /// A simulated node has none.
-    alerts: Option<SharedAlertWriter>,
 }
 
 impl LiveSettings {
@@ -56,25 +53,30 @@ impl LiveSettings {
     /// present chain.
     #[must_use]
     pub fn new(pipes: Vec<WayToPipe>, config: ChainConfig, identity: &Identity) -> Self {
-        let lineage = identity.life.lineage;
+        // The chain of `default` needs no errand.
+        let pipe = |(updates, bell)| InstalledPipe { updates, errands: Arc::default(), bell };
+        let installer = Installer::new(pipes.into_iter().map(pipe).collect(), None);
+        Self::with_installer(installer, config, identity)
+    }
+
+    pub(crate) fn with_installer(
+        installer: Installer,
+        config: ChainConfig,
+        identity: &Identity,
+    ) -> Self {
+        let disk = identity.disk.clone();
         Self {
-            pipes,
+            installer,
             config: Arc::new(config),
-            disk: identity.disk.clone(),
+            disk,
             last: None,
-            lineage,
-            alerts: None,
+            lineage: identity.life.lineage,
         }
     }
 
     /// Saves each new document there.
     pub(crate) fn saving_to(self, last: Arc<LastSettings>) -> Self {
         Self { last: Some(last), ..self }
-    }
-
-    /// Starts this writer before the pipes get a chain that raises alerts.
-    pub(crate) fn with_alerts(self, alerts: SharedAlertWriter) -> Self {
-        Self { alerts: Some(alerts), ..self }
     }
 
     /// Gives the pipes each new version, and lets the features keep the chains current. Never ends.
@@ -99,11 +101,10 @@ impl LiveSettings {
                 (Ok(()), true) => tracing::info!("the cluster's settings are saved now"),
                 _ => {}
             }
-            let known = node.served().default.chain;
-            if settings.number() > known.version()
+            if settings.number() > node.served().default.chain.version()
                 && let Ok(files) = files
             {
-                self.load(&known, settings.clone(), files, node).await;
+                self.load(settings.clone(), files, node).await;
             }
             if let Some(last) = self.last.as_ref().filter(|_| saved.is_ok()) {
                 // This node may still offer the settings of an earlier cluster.
@@ -135,22 +136,10 @@ impl LiveSettings {
             tokio::select! {
                 biased;
                 () = node.stale_flows.of_default.notified() => {
-                    self.give(&node.served().default.chain, false).await;
+                    self.installer.give_default(&node.served().default.chain, false).await;
                 }
                 ended = &mut end => return ended,
             }
-        }
-    }
-
-    /// Gives all pipes a chain, and waits until they have it.
-    async fn give(&self, stages: &SteeredChain, keeps_decisions: bool) {
-        for (updates, bell) in &self.pipes {
-            updates.put(stages.clone(), keeps_decisions);
-            // An idle pipe sleeps.
-            bell.ring();
-        }
-        for (updates, _) in &self.pipes {
-            updates.taken().await;
         }
     }
 
@@ -178,24 +167,15 @@ impl LiveSettings {
         saved.await.map_err(|error| error.to_string())?
     }
 
-    async fn load(
-        &mut self,
-        known: &SteeredChain,
-        settings: Arc<Settings>,
-        files: Vec<FileContent>,
-        node: &NodeState,
-    ) {
+    async fn load(&mut self, settings: Arc<Settings>, files: Vec<FileContent>, node: &NodeState) {
         let version = settings.number();
-        let slots = known.chain().slots();
-        let seed = known.steering().seed();
+        let steering = ClusterSteering::of(node);
         let made = world::compute(async move {
-            let (config, chain) = make_chain(&settings, &files, slots)?;
+            let (config, chain) = make_chain(&settings, &files, steering.slots)?;
             Ok((signatures_of(&config), config, chain))
         });
-        let made = made.await.map_err(|error| error.to_string()).flatten().and_then(|made| {
-            let served = self.alerts.iter().try_for_each(|alerts| alerts.serve(&made.1));
-            served.map(|()| made).map_err(|error| format!("no thread for alerts starts: {error}"))
-        });
+        let made = made.await.map_err(|error| error.to_string()).flatten();
+        let made = made.and_then(|made| self.installer.serve_alerts(&made.1).map(|()| made));
         let (signatures, config, chain) = match made {
             Ok(made) => made,
             Err(error) => {
@@ -207,13 +187,10 @@ impl LiveSettings {
                 return;
             }
         };
-        let steered = SteeredChain::new(Arc::new(chain), seed).with_version(version);
-        let tenant = ServedTenant::new(DEFAULT_TENANT, steered, config);
-        node.prepare(&tenant);
-        self.give(&tenant.chain, keeps_decisions(&self.config, &tenant.config)).await;
+        let tenant = ServedTenant::new(DEFAULT_TENANT, steering.steer(chain, version), config);
+        let former = core::mem::replace(&mut self.config, tenant.config.clone());
+        self.installer.install(node, Installation::Default { tenant, former }).await;
         node.alerts.set_signatures(signatures);
-        self.config = tenant.config.clone();
-        node.publish(|all| all.default = tenant);
         node.has_unusable_settings.store(false, Ordering::Relaxed);
         node.lacks_chain.send_if_modified(core::mem::take);
         tracing::info!(version, "new settings decide on packets");
