@@ -125,7 +125,7 @@ fn folders_import_only_from_folders_below_them() {
         for path in files(&root.join(source), "rs") {
             let name = path.strip_prefix(root.join(source)).unwrap().to_string_lossy().into_owned();
             // Tests may import everything, and the crate's root re-exports what programs use.
-            if name == "lib.rs" || name.ends_with("earlier_paths.rs") || name.contains("test") {
+            if name == "lib.rs" || name.ends_with("_paths.rs") || name.contains("test") {
                 continue;
             }
             let folder = name.split_once('/').map_or("", |(folder, _)| folder);

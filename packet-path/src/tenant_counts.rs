@@ -117,6 +117,11 @@ impl KernelAccounts {
         &self.region.words().as_chunks().0[usize::from(number)]
     }
 
+    /// Returns the packets and bytes from inside, and then those from outside.
+    pub(crate) fn usage(&self, number: u16) -> &[AtomicU64] {
+        &self.words(number)[1..]
+    }
+
     /// Returns the word with the only epoch in which the lines of an account count.
     pub(crate) fn epoch(&self, number: u16) -> &AtomicU64 {
         &self.words(number)[0]
@@ -172,6 +177,12 @@ impl Default for TenantCounts {
 }
 
 impl TenantCounts {
+    /// Returns a word in the line of the processor's cache that each packet changes.
+    #[inline(always)]
+    pub(crate) const fn first_word(&self) -> &AtomicU64 {
+        &self.left[0][0]
+    }
+
     #[inline]
     pub(crate) fn add_left(&self, side: Side, packets: u64, bytes: u64) {
         let [all_packets, all_bytes] = &self.left[side as usize];

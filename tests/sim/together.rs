@@ -6,6 +6,9 @@ use nearstate_sim::{
     simulate_function_as_tenant, simulate_together,
 };
 
+/// A seed that gives the nodes a kernel path.
+const KERNEL_SEED: u64 = 1;
+
 /// Options with one second of faults.
 fn brief() -> Options {
     Options { faulty_ns: 1_000_000_000, nodes: Some(3), ..Options::default() }
@@ -69,4 +72,11 @@ fn other_seeds_draw_other_chains_and_repeat_to_the_last_event() {
     assert_passed(&coverage.functions, ["reassembly"]);
     let counts: Vec<_> = coverage.functions.values().collect();
     assert!(counts.iter().any(|talks| *talks != counts[0]), "all chains are equal: {coverage}");
+}
+
+#[test]
+fn the_kernel_path_forwards_packets_of_tenants_and_counts_their_usage() {
+    let outcome = compare_tenants(KERNEL_SEED, &brief()).unwrap();
+    assert_eq!(outcome.violations, []);
+    assert!(outcome.kernel_packets > 0, "none of {} packets", outcome.packets);
 }

@@ -36,7 +36,7 @@ fn sources(directory: &str) -> impl Iterator<Item = (String, String)> {
 
 /// Returns the modules that each module of a crate imports. Its root only re-exports.
 fn import_graph(source: &str) -> BTreeMap<Module, BTreeSet<Module>> {
-    let modules = sources(source).filter(|(name, _)| !name.ends_with("earlier_paths.rs"));
+    let modules = sources(source).filter(|(name, _)| !name.ends_with("_paths.rs"));
     let mut texts = BTreeMap::from_iter(modules.map(|(name, text)| (module_of(&name), text)));
     texts.remove(&["lib".to_owned()][..]);
     let file_of = |mut path: Module| {

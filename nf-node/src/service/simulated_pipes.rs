@@ -16,7 +16,7 @@ use super::{NodeError, features};
 use crate::chain::Chain;
 use crate::config::node::NodeConfig;
 use crate::config::tenant::Roster;
-use crate::kernel_path::OffReason;
+use crate::kernel_path::{OffReason, StandIn};
 use crate::pipe::driver::{SteppedDriver, Wires};
 use crate::pipe::siblings::Sibling;
 use crate::pipe::{Pipe, PipeSettings, Stages as _};
@@ -63,6 +63,7 @@ impl StoreHalf {
         identity: &Identity,
         first: Arc<Chain>,
         pipes: Vec<SimulatedPipe>,
+        kernel: Option<&StandIn>,
     ) -> Result<SimulatedPipes, NodeError> {
         let (stages, chain) = first_stages(self.state(), first, &config.chain, config.steer_seed)?;
         let seed = pipes[0].settings.seed;
@@ -79,14 +80,21 @@ impl StoreHalf {
         for ((parts, router), sibling) in pipes.into_iter().zip(routers).zip(Sibling::group(&bells))
         {
             let SimulatedPipe { access, settings, port, bell } = parts;
-            let pipe = Pipe::new(stages.clone(), access, settings);
+            let mut pipe = Pipe::new(stages.clone(), access, settings);
+            if let Some(kernel) = kernel {
+                pipe.use_stand_in(kernel, drivers.len() as u8);
+            }
             let updates = pipe.updates();
             let wires = Wires { port, router: Some(router), forwarding: None };
             let driver = SteppedDriver::new(pipe, wires, sibling);
             ways.push(InstalledPipe { errands: driver.errands(), bell, updates });
             drivers.push(driver);
         }
-        self.state().pipes.get_or_init(|| views(config, &drivers, copy, bells.clone(), seed));
+        let off = KernelView::Off(OffReason::Port);
+        let kernel = kernel.map_or(off, |kernel| KernelView::Started(kernel.attach_to(&copy)));
+        self.state()
+            .pipes
+            .get_or_init(|| PipeViews { kernel, ..views(config, &drivers, copy, bells, seed) });
         let meter = Meter::new(self.state(), seed, identity.disk.clone());
         let installer = Installer::new(ways, None);
         let settings = LiveSettings::with_installer(installer.clone(), chain, identity);

@@ -13,6 +13,7 @@ use crate::router::detours::{DetourRegions, DetourTable, MEMBER_SETS, MEMBER_WAY
 use crate::state_access::Access;
 use crate::tenant_counts::KernelAccounts;
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use nearstate_placement::Side;
 use nearstate_placement::system::usage::Usage;
 use nearstate_store::{Region, ShardId, SlotId, TableExport, Time};
 use std::io;
@@ -44,6 +45,8 @@ const HOP_WORDS: usize = 2;
 /// Position of the wire in the word of a next hop, above the Ethernet address.
 const WIRE_AT: u32 = 48;
 const COUNT_WORDS: usize = 16;
+/// The first of the four counts that are the usage of `default`.
+const USAGE_AT: usize = 9;
 
 /// What the sizes of the arrays depend on.
 #[derive(Clone, Copy, Debug)]
@@ -348,7 +351,6 @@ impl Memory {
     }
 
     /// Returns the shared and the node's own Ethernet address on an interface.
-    #[cfg(test)]
     pub(super) fn macs(&self, number: LinkNumber) -> [MacAddress; 2] {
         [0, 1].map(|at| mac_of(self.link_words(number)[at].load(Ordering::Acquire)))
     }
@@ -391,12 +393,23 @@ impl Memory {
         used.map(|(slot, word)| (slot, word.swap(0, Ordering::Relaxed) as u32))
     }
 
+    /// Adds a packet of a line to the usage of its tenant, as the program does.
+    pub(super) fn add_usage(&self, line: &Line, ip_bytes: u64) {
+        let usage = match self.hop(line.pipe, line.hop).account() {
+            KernelAccounts::DEFAULT => &self.counts.words()[USAGE_AT..],
+            account => self.accounts(line.pipe).usage(account),
+        };
+        let at = if line.side == Side::Inside { 0 } else { 2 };
+        usage[at].fetch_add(1, Ordering::Relaxed);
+        usage[at + 1].fetch_add(ip_bytes, Ordering::Relaxed);
+    }
+
     /// Returns the present counts.
     pub fn counts(&self) -> KernelCounts {
         let load = |word: &AtomicU64| word.load(Ordering::Relaxed);
         let processors = self.counts.words().as_chunks::<COUNT_WORDS>().0;
         let sum = |at: usize| processors.iter().map(|words| load(&words[at])).sum();
-        let [packets, bytes, long_frames, reads, returned, rest @ ..]: [u64; 13] =
+        let [packets, bytes, long_frames, reads, returned, rest @ ..]: [u64; USAGE_AT + 4] =
             core::array::from_fn(sum);
         let [replica_reads, detoured, detours_received, foreign, usage @ ..] = rest;
         let [packets_out, bytes_out, packets_in, bytes_in] = usage;

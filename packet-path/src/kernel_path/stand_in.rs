@@ -1,18 +1,19 @@
 //! The kernel path without a kernel, for the simulator: the real flow map and the real writers in
 //! private memory, and the twin in the place of the program.
 //!
-//! Simulated nodes have no router. So frames keep their Ethernet addresses and their hop count.
+//! In a node without a router, frames keep their Ethernet addresses and their hop count.
 
 use super::flow::IpPacket;
 use super::flow_map::FlowMap;
-use super::memory::{Memory, Part, Shape};
+use super::memory::{Link, Memory, Part, Shape};
 use super::twin::{self, Doubt};
 use super::writer::FlowWriter;
-use crate::frame::{FRAME_BYTES, Frame};
+use crate::frame::{FRAME_BYTES, Frame, Wire};
 use crate::packet::headers::ethernet::MacAddress;
 use crate::router::neighbours::Station;
-use crate::router::{Hop, Neighbour};
+use crate::router::{Hop, Neighbour, Router};
 use core::sync::atomic::Ordering;
+use nearstate_placement::Side;
 use nearstate_store::{Address, LeaseCell, Region, ShardId, Spot, TableExport, Time};
 use std::io;
 use std::sync::Arc;
@@ -47,6 +48,38 @@ impl StandIn {
         let arrived =
             twin::Arrived { wire: frame.side.into(), is_routed: true, is_detoured: false };
         twin::translate(&self.0, now, frame, arrived).map(drop)
+    }
+
+    /// Gives the stand-in the Ethernet addresses of a router. Returns the memory that tasks read.
+    #[doc(hidden)]
+    pub fn attach_to(&self, router: &Router) -> Arc<Memory> {
+        for side in [Side::Inside, Side::Outside] {
+            let link = Link {
+                shared_mac: router.mac(side),
+                node_mac: router.station(side),
+                interface: side as u32,
+                ignores_drops: false,
+            };
+            self.0.set_link(side.into(), Some(link));
+        }
+        self.0.clone()
+    }
+
+    /// Routes a frame without its tag as the program would, and counts its usage. Returns the VLAN
+    /// in which it leaves; 0 is none.
+    #[doc(hidden)]
+    pub fn route(&self, now: Time, vlan: u16, frame: &mut Frame) -> Result<u16, Doubt> {
+        let wire = Wire::new(frame.side.into(), vlan);
+        let packet = IpPacket::of(frame).ok_or(Doubt::NoLine)?.at(wire);
+        let ip_bytes = packet.length() as u64;
+        let map = FlowMap(&self.0);
+        let found = map.find(map.home_of(&packet.flow()), &packet.flow());
+        let leaves = twin::forward(&self.0, now, wire, frame)?;
+        if let Some(found) = found {
+            self.0.add_usage(&found.line, ip_bytes);
+        }
+        frame.side = leaves.link().side().unwrap_or(frame.side);
+        Ok(leaves.vlan())
     }
 
     /// Returns the shard and the entries that the program checks for a frame that it forwards.

@@ -11,10 +11,11 @@ use super::line::{Change, Line};
 use super::memory::{HopWay, Memory};
 use crate::frame::{Frame, Wire};
 use crate::packet::checksum::{Sum, update_at};
-use crate::packet::headers::ethernet::HEADER_BYTES as IP_AT;
+use crate::packet::headers::ethernet::{EthernetFrame, HEADER_BYTES as IP_AT};
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
 use crate::packet::headers::{ipv6, tcp, udp};
 use crate::packet::integers::{get_array, get_u16, set_u16};
+use crate::router::detours::MemberAddress;
 use core::sync::atomic::Ordering;
 use nearstate_store::mutant::AnyMutant;
 use nearstate_store::{Tally, Time};
@@ -71,15 +72,12 @@ pub(super) fn check(memory: &Memory, now: Time, line: &Line) -> Result<Cleared, 
 
 /// Does to a frame what the program does, and returns the wire that it leaves by. As in the kernel,
 /// the tag is not in the frame. After an error the frame is unchanged.
-#[cfg(test)]
 pub(super) fn forward(
     memory: &Memory,
     now: Time,
     wire: Wire,
     frame: &mut Frame,
 ) -> Result<Wire, Doubt> {
-    use crate::packet::headers::ethernet::EthernetFrame;
-    use crate::router::detours::MemberAddress;
     let own @ [_, node_mac] = memory.macs(wire.link());
     let packet = IpPacket::of(frame).ok_or(Doubt::NoLine)?;
     let header = EthernetFrame::new_unchecked(frame.as_slice());

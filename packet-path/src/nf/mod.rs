@@ -16,8 +16,8 @@
 
 #[doc(hidden)]
 pub mod decisions;
-mod earlier_paths;
 pub mod fragments;
+mod public_paths;
 pub mod rules;
 pub mod settings_marker;
 pub mod source_check;
@@ -28,7 +28,7 @@ pub mod timeouts;
 pub mod topology;
 
 #[doc(inline)]
-pub use earlier_paths::*;
+pub use public_paths::*;
 
 use crate::nf::decisions::Decisions;
 use crate::nf::state_key::KeyKind;
@@ -36,7 +36,7 @@ use crate::packet::headers::tcp::flags::RST;
 use crate::packet::parsed::{Parsed, Transport};
 use crate::verdict::Verdict;
 use nearstate_placement::{FlowTuple, Side};
-use nearstate_store::{Entry, Key, TenantId, Time, Transaction};
+use nearstate_store::{Condition, Entry, Key, TenantId, Time, Transaction};
 
 /// A packet that passes through a chain.
 #[derive(Debug)]
@@ -122,6 +122,16 @@ impl Packet<'_> {
 /// The changes that the functions of a chain request, as an unfinished transaction. Functions add
 /// conditions and writes; the pipe sets the id and the slot.
 pub type Changes = Transaction;
+
+/// Returns the key that a condition is about.
+#[inline]
+pub(crate) const fn key_in(condition: &Condition) -> &Key {
+    let (Condition::Absent(key)
+    | Condition::Present(key)
+    | Condition::Version(key, _)
+    | Condition::Expired(key, _)) = condition;
+    key
+}
 
 /// A network function.
 pub trait NetworkFunction {

@@ -56,7 +56,8 @@ pub enum KeyKind {
     FragmentList = 9,
     /// The Epoch Time for hosts of a slot ([`crate::functions::nat::pcp`]).
     PcpClock = 10,
-    /// The source under which a client inside reaches a virtual endpoint ([`crate::functions::balancer::hairpin`]).
+    /// The source under which a client inside reaches a virtual endpoint
+    /// ([`crate::functions::balancer::hairpin`]).
     HairpinOut = 11,
     /// The client inside that uses such a source.
     HairpinIn = 12,

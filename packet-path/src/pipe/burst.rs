@@ -248,9 +248,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             decided.valid_until = decided.valid_until.min(until);
             let Some(frame) = left.get(taken) else { break };
             let tail = out.tail_of(frame);
-            let progress = match self.tenants.of(frame).extension {
-                None => self.walk_lane(now, at + taken, frame, tail),
-                Some(_) => self.walk_extended_lane(now, at + taken, frame, tail, out),
+            let progress = match self.tenants.is_extended(frame) {
+                false => self.walk_lane(now, at + taken, frame, tail),
+                true => self.walk_extended_lane(now, at + taken, frame, tail, out),
             };
             match progress {
                 Progress::Decided { verdict: Err(reason), .. }
@@ -360,6 +360,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let lookups = &self.lanes.lookups[done..done + count];
         let cached = rewrite_cached(lookups, frames, &self.flow_cache.sets());
         self.counters.add(Event::Shortcuts, cached as u64);
+        out.expect(&frames.as_slice()[..count]);
         if cached == count {
             return self.send_cached(lookups, frames, out);
         }
@@ -478,7 +479,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 let arrived =
                     Arrived { frame, parsed, slot, counted, work: Work::Packet, decisions };
                 let Some(place) = self.park(now, arrived, out) else { return };
-                if self.tenant_at(place).is_extended() && progress.is_some() {
+                if self.is_extended_at(place) && progress.is_some() {
                     self.buffers.park(lane, place);
                 }
                 match progress {

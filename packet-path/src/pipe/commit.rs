@@ -73,7 +73,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Look::IsNewest(condition) => self.require_settings(condition),
             Look::Undecided(end) => return end,
         }
-        if self.tenant_at(place).is_extended() {
+        if self.is_extended_at(place) {
             self.buffers.pass(Position::Parked(place)).is_submitted = true;
         }
         let end = self.submit(now, place);

@@ -173,6 +173,11 @@ pub trait Output {
         false
     }
 
+    /// Announces the frames that [`Output::leave`] gets next.
+    #[doc(hidden)]
+    #[inline(always)]
+    fn expect(&self, _frames: &[Frame]) {}
+
     /// Takes a dropped packet.
     fn dropped(&mut self, frame: Frame, reason: DropReason);
 

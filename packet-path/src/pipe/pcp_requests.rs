@@ -8,8 +8,8 @@
 //! `a_reply_leaves_after_the_commit_and_the_mapping_survives_failures`.
 //!
 //! A request is parked at once. It reads the clock of the host's slot and the requested mapping,
-//! and [`crate::functions::nat::pcp`] decides. The reply leaves on the side that the request came from, under
-//! the leases of these reads.
+//! and [`crate::functions::nat::pcp`] decides. The reply leaves on the side that the request came
+//! from, under the leases of these reads.
 //!
 //! **Invariant:** Requests take only a limited share of the parking places.
 

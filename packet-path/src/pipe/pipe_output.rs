@@ -482,6 +482,13 @@ impl Output for PipeOutput<'_> {
         if self.pool.tails.are_in_use() { self.pool.tails.size_of(frame) } else { TailSize::NONE }
     }
 
+    #[inline]
+    fn expect(&self, frames: &[Frame]) {
+        if let Some(router) = &self.router {
+            router.prefetch_routes(frames);
+        }
+    }
+
     fn tail_payload(&self, frame: &Frame) -> &[u8] {
         self.pool.tails.payload_behind(frame)
     }

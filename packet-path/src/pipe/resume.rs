@@ -119,7 +119,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                     Some(info) => self.park_fragment(now, arrived, info, out),
                 };
                 let Some(place) = place else { return };
-                if self.tenant_at(place).is_extended() {
+                if self.is_extended_at(place) {
                     self.buffers.pass(Position::Parked(place)).lasting.is_hairpin = true;
                 }
                 // Its first pass has counted its flow.
@@ -214,8 +214,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         // Earlier reads are outdated, whatever the outcome.
         answers.clear();
         let work = parked.arrived.work;
-        let has_rule = parked.arrived.decisions.rule.is_some();
-        let is_extended = self.tenants.of(&parked.arrived.frame).is_extended();
+        let is_extended = self.tenants.is_extended(&parked.arrived.frame);
         let contended = parked.transactions >= work.transactions_max(is_extended);
         if work == Work::JoinRecord {
             self.note_outcome(place, matches!(outcome, Ok(Outcome::Committed(_))));
@@ -229,7 +228,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 if work == Work::PcpRequest {
                     self.note_committed(place);
                 }
-                if has_rule {
+                if self.tenants.has_rule_counts() {
                     self.count_opening(place);
                 }
                 self.resume(now, place, out);

@@ -256,6 +256,12 @@ impl Neighbours {
         self.table.find(station.hash(self.key), |one| one.station == station).map(|one| one.mac)
     }
 
+    /// Returns the time from which a use of a neighbour's entry causes a request.
+    pub(super) fn refresh_at(&self, station: Station) -> Option<Time> {
+        let found = self.table.find(station.hash(self.key), |one| one.station == station);
+        found.map(|one| one.refresh_at)
+    }
+
     pub(super) fn stations(&self) -> impl Iterator<Item = Station> {
         self.table.iter().map(|one| one.station)
     }

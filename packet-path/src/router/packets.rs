@@ -1,11 +1,12 @@
 //! Gives a packet to the VRF that decides on it: on arrival, on departure, and after a drop.
 
 use super::errors::IcmpError;
-use super::vrf::arrival::Received;
+use super::vrf::arrival::{Payload, Received};
 use super::vrf::refusals::copy_for_answer;
 use super::vrf::wire::put_on;
 use super::{Arrival, Router, destination};
 use crate::frame::{Frame, FramePool, Mark};
+use crate::packet::headers::ethernet::{TYPE_IPV4, TYPE_IPV6};
 use crate::verdict::DropReason;
 use nearstate_store::{Address, TenantId, Time};
 
@@ -23,7 +24,22 @@ impl Router {
     /// Does the same for a frame on a wire of the tenant `default`.
     #[inline(always)]
     pub(super) fn on_own_arrival(&mut self, now: Time, frame: &mut Frame) -> Arrival {
-        let received = self.own.receive(now, frame);
+        // Each arm ends in a call, so that the usual packet saves no register here.
+        match self.own.receive(frame) {
+            Ok(Payload { ether_type: TYPE_IPV4, is_group }) => {
+                self.own.on_ipv4(now, frame, is_group)
+            }
+            Ok(Payload { ether_type: TYPE_IPV6, is_group }) => {
+                self.own.on_ipv6(now, frame, is_group)
+            }
+            Ok(payload) => self.on_other_payload(now, frame, payload),
+            Err(arrival) => arrival,
+        }
+    }
+
+    #[inline(never)]
+    fn on_other_payload(&mut self, now: Time, frame: &mut Frame, payload: Payload) -> Arrival {
+        let received = self.own.on_payload(now, frame, payload);
         self.take_rest(now, received, frame)
     }
 

@@ -100,6 +100,7 @@ pub struct FlowKey {
 impl FlowKey {
     /// The canonical key of a tuple.
     #[must_use]
+    #[inline]
     pub fn canonical(tenant: TenantId, tuple: &FlowTuple) -> Self {
         let (low, high) = if tuple.source <= tuple.destination {
             (tuple.source, tuple.destination)

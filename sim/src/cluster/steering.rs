@@ -103,9 +103,15 @@ impl Cluster {
         log::note_for(member, format!("{} comes from {}", name(sent.tag), words::side(sent.side)));
         let at = self.simulation.now;
         let is_calm = self.is_calm();
+        let is_routed = self.routed().is_some();
         let host_state = self.simulation.host_state(host);
         let clock = host_state.hardware.rate;
-        let forwarded = interface.forward(at, clock, &sent);
+        if is_routed && let Some(end) = interface.route(at, clock, &sent) {
+            self.kernel_packets += 1;
+            self.broken.extend(interface.check_lease(at, clock, sent.tag));
+            return self.judge_routed(vec![end]);
+        }
+        let forwarded = if is_routed { None } else { interface.forward(at, clock, &sent) };
         let is_forwarded = forwarded.is_some();
         let arrival = Arrival { at, cluster: member.cluster, process, is_forwarded };
         self.streams.on_arrival(sent.tag, arrival);

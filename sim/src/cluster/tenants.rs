@@ -225,6 +225,11 @@ impl Cluster {
             }
             ends.extend(ended);
         }
+        self.judge_routed(ends);
+    }
+
+    /// Gives the ends of packets at nodes with routers to the script.
+    pub(super) fn judge_routed(&mut self, ends: Vec<RoutedEnd>) {
         for RoutedEnd { at, tag, versions, outcome } in ends {
             let Some(tenant) = self.play.as_ref().map(|play| play.tenant_of(tag)) else { return };
             let document = match (tenant, versions[tenant as usize]) {

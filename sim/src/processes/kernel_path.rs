@@ -7,9 +7,12 @@ use crate::evidence::follower_checks::Witness;
 use crate::evidence::{SHARDS, Violation};
 use crate::log::{self, Member};
 use crate::processes::packet_half::{Ended, frame};
+use crate::processes::routed_half::RoutedEnd;
 use crate::traffic::test_flows::{PacketOutcome, SentPacket, name};
+use crate::traffic::wires::{self, WireOutcome};
 use crate::words;
 use crate::world::host::ClockRate;
+use nearstate_nf_node::Frame;
 use nearstate_nf_node::kernel_path::StandIn;
 use nearstate_store::Time;
 
@@ -24,6 +27,8 @@ pub(crate) struct Interface {
     pub(crate) process: u64,
     /// The oldest version of the settings in the node's pipes.
     pub(crate) version: u64,
+    /// The same for [`crate::traffic::wires::Tenant::Other`], if all pipes have it.
+    pub(crate) tenant_version: Option<u64>,
     /// The end of the node's last lease, by its host's clock.
     pub(crate) lease_end: Time,
     /// The end of the owner's lease of each flow shard.
@@ -44,6 +49,28 @@ impl Interface {
         log::note_for(self.member, text);
         let left = PacketOutcome::Left(frame.side, frame.as_slice().to_vec());
         Some((now, sent.tag, self.version, left))
+    }
+
+    /// Does the same at a node with a router, where frames have tags.
+    pub(crate) fn route(
+        &self,
+        now: Time,
+        clock: ClockRate,
+        sent: &SentPacket,
+    ) -> Option<RoutedEnd> {
+        let mut bytes = sent.frame.clone();
+        let vlan = wires::remove_tag(&mut bytes).unwrap_or(0);
+        let mut frame = Frame { side: sent.side, ..Frame::new() };
+        frame.copy_from(&bytes).ok()?;
+        let vlan = self.kernel.as_ref()?.route(clock.shows(now), vlan, &mut frame).ok()?;
+        let side = frame.side;
+        let text = format!("{} leaves to {} in the kernel", name(sent.tag), words::side(side));
+        log::note_for(self.member, text);
+        let mut frame = frame.as_slice().to_vec();
+        wires::add_tag(&mut frame, vlan);
+        let versions = [Some(self.version), self.tenant_version];
+        let outcome = WireOutcome::Sent { side, frame, is_answer: false };
+        Some(RoutedEnd { at: now, tag: sent.tag, versions, outcome })
     }
 
     /// Checks H1 for a packet that the kernel path has forwarded, if it did so as a follower.

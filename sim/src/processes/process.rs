@@ -340,7 +340,9 @@ impl Process {
             PipeParts { access, client, bell }
         };
         let pipes = (0..=(seed >> 32) % PIPES_MAX as u64).map(parts).collect();
-        let start = || self.host.inside(|| RoutedHalf::start(&self.state, settings, pipes, seed));
+        let kernel = self.kernel.as_ref();
+        let start =
+            || self.host.inside(|| RoutedHalf::start(&self.state, settings, pipes, kernel, seed));
         let routed = log::as_member(self.member(), start);
         routed.hold_up(self.common.hold_ups);
         self.routed = Some(routed);
@@ -368,6 +370,10 @@ impl Process {
             member: self.member(),
             process: self.number,
             version,
+            tenant_version: self
+                .routed
+                .as_ref()
+                .and_then(|it| it.versions_of(Tenant::Other).min()?),
             lease_end: self.last_lease_end(),
             owned_until: self.leases(),
             kernel: self.kernel.clone(),

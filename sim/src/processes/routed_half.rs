@@ -12,6 +12,7 @@ use crate::traffic::wires::{Tenant, WireOutcome};
 use crate::words;
 use crate::world::faults::HoldUps;
 use futures::future::BoxFuture;
+use nearstate_nf_node::kernel_path::StandIn;
 use nearstate_nf_node::pipe::driver::SteppedDriver;
 use nearstate_nf_node::service::simulated_pipes::{SimulatedPipe, SimulatedPipes};
 use nearstate_nf_node::service::store_half::StoreHalf;
@@ -184,6 +185,7 @@ impl RoutedHalf {
         state: &ProcessState,
         settings: &PacketSettings,
         parts: Vec<PipeParts>,
+        kernel: Option<&StandIn>,
         seed: u64,
     ) -> Self {
         let (Some(half), Some(config), Some(identity)) =
@@ -202,7 +204,7 @@ impl RoutedHalf {
             SimulatedPipe { access, settings, port: Box::new(port.clone()), bell }
         });
         let started =
-            half.simulate_pipes(config, identity, settings.first.clone(), pipes.collect());
+            half.simulate_pipes(config, identity, settings.first.clone(), pipes.collect(), kernel);
         let SimulatedPipes { drivers, tasks } =
             started.unwrap_or_else(|error| panic!("a node cannot use accepted settings: {error}"));
         let is_held_up = Arc::<AtomicBool>::default();

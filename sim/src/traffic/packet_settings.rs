@@ -130,8 +130,7 @@ impl PacketSettings {
             first: Arc::new(build(&config)),
             config,
             steer_seed,
-            // The twin of the kernel's program knows no VLANs.
-            has_kernel_path: routed.is_none() && steer_seed % 2 == 1,
+            has_kernel_path: steer_seed % 2 == 1,
             has_streams: false,
             routed: routed.map(Arc::new),
             alerts: AlertLog::default(),

@@ -119,19 +119,13 @@ impl Wire {
 
     /// Gives a frame the tag of this wire, if it has one.
     pub(crate) fn tag(self, mut frame: Vec<u8>) -> Vec<u8> {
-        if let Some(vlan) = self.vlan() {
-            frame.splice(TYPE_AT..TYPE_AT, TYPE_VLAN.into_iter().chain([0, vlan]));
-        }
+        add_tag(&mut frame, self.vlan().map_or(0, u16::from));
         frame
     }
 
     /// Removes the tag of a frame. Also returns the wire, if the frame goes to that one's gateway.
     pub(crate) fn untag(side: Side, mut frame: Vec<u8>) -> (Option<Self>, Vec<u8>) {
-        let mut vlan = None;
-        if frame[TYPE_AT..ETHERNET] == TYPE_VLAN {
-            vlan = Some(u16::from_be_bytes([frame[ETHERNET], frame[ETHERNET + 1]]));
-            frame.drain(TYPE_AT..TYPE_AT + TAG_BYTES);
-        }
+        let vlan = remove_tag(&mut frame);
         let wires = |tenant| Attachment::ALL.map(|attachment| Self { tenant, attachment });
         let wire = Tenant::BOTH.into_iter().flat_map(wires).find(|it| {
             it.side() == side
@@ -175,6 +169,21 @@ impl fmt::Display for Wire {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {}", self.attachment.name(), self.tenant)
     }
+}
+
+/// Gives a frame the tag of a VLAN. VLAN 0 has none.
+pub(crate) fn add_tag(frame: &mut Vec<u8>, vlan: u16) {
+    if vlan != 0 {
+        frame.splice(TYPE_AT..TYPE_AT, TYPE_VLAN.into_iter().chain(vlan.to_be_bytes()));
+    }
+}
+
+/// Removes the tag of a frame, and returns its VLAN.
+pub(crate) fn remove_tag(frame: &mut Vec<u8>) -> Option<u16> {
+    let is_tagged = frame[TYPE_AT..ETHERNET] == TYPE_VLAN;
+    let vlan = is_tagged.then(|| u16::from_be_bytes([frame[ETHERNET], frame[ETHERNET + 1]]))?;
+    frame.drain(TYPE_AT..TYPE_AT + TAG_BYTES);
+    Some(vlan)
 }
 
 fn mac_text(mac: [u8; 6]) -> String {

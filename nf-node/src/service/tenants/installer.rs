@@ -3,8 +3,8 @@
 //! Each installation has the same steps: the features prepare the chains, all threads take them,
 //! and then the tasks learn of them.
 //!
-//! **Invariant:** A change of a further tenant leaves the chains, neighbours and cached flows of all
-//! others as they are. Test: `a_tenant_changes_and_goes_while_the_others_go_on`.
+//! **Invariant:** A change of a further tenant leaves the chains, neighbours and cached flows of
+//! all others as they are. Test: `a_tenant_changes_and_goes_while_the_others_go_on`.
 
 use super::{RETRY_PAUSE, pause, shares};
 use crate::chain::Chain;

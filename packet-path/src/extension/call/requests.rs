@@ -4,9 +4,9 @@
 
 use super::Call;
 use crate::extension::halt::Halt;
-use crate::nf::Changes;
 use crate::nf::decisions::Decisions;
 use crate::nf::state_key::KeyKind;
+use crate::nf::{Changes, key_in};
 use crate::verdict::DropReason;
 use nearstate_store::{Condition, Key, Value, Write};
 
@@ -65,7 +65,7 @@ impl Call<'_> {
 
     /// Adds a condition, in the place of an earlier one on the same key.
     pub(crate) fn require(&mut self, new: Condition) -> Result<(), Halt> {
-        match self.output.changes.conditions.iter_mut().find(|it| key_of(it) == key_of(&new)) {
+        match self.output.changes.conditions.iter_mut().find(|it| key_in(it) == key_in(&new)) {
             Some(condition) => *condition = new,
             None => self.request(|changes| changes.conditions.push(new))?,
         }
@@ -74,7 +74,13 @@ impl Call<'_> {
 
     /// Returns the first key of a kind that has a condition.
     pub(crate) fn required_key(&self, kind: KeyKind) -> Option<Key> {
-        self.output.changes.conditions.iter().map(key_of).find(|key| key.kind() == kind as u8)
+        self.output
+            .changes
+            .conditions
+            .iter()
+            .map(key_in)
+            .copied()
+            .find(|key| key.kind() == kind as u8)
     }
 
     /// Gives each requested entry with one lifetime another one.
@@ -87,14 +93,6 @@ impl Call<'_> {
             }
         }
     }
-}
-
-const fn key_of(condition: &Condition) -> Key {
-    let (Condition::Absent(key)
-    | Condition::Present(key)
-    | Condition::Version(key, _)
-    | Condition::Expired(key, _)) = condition;
-    *key
 }
 
 #[inline(always)]

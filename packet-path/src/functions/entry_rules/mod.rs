@@ -3,8 +3,8 @@
 //!
 //! Outbound packets keep the `nat-out` entry of a mapping alive (RFC 4787 REQ-6). When it expires,
 //! its `nat-in` entry ends too, and the port returns to its pool. A `nat-in` entry has a lifetime
-//! only while a host has a grant for the mapping ([`crate::functions::nat::mapping`]); its expiry ends the
-//! grant.
+//! only while a host has a grant for the mapping ([`crate::functions::nat::mapping`]); its expiry
+//! ends the grant.
 //!
 //! A balanced flow has two entries, and packets in either direction keep both alive. The same is
 //! true for a client inside that uses a service, and for a mapping without ports. All other entries

@@ -14,8 +14,9 @@
 //! The firewall creates no state for a TCP segment in the middle of an unknown connection, nor for
 //! a packet that it drops. It drops ICMP errors that quote no known flow, and other errors change
 //! no state (RFC 5508 REQ-4 to REQ-6). It handles IPv6 like IPv4. Only the optional window checks
-//! (`functions::firewall::guards`) drop segments by their numbers. A reset that a node knows to have a wrong
-//! number changes the state like any other (P4), but the connection keeps its long lifetime.
+//! (`functions::firewall::guards`) drop segments by their numbers. A reset that a node knows to
+//! have a wrong number changes the state like any other (P4), but the connection keeps its long
+//! lifetime.
 //!
 //! A firewall that is added to a running cluster can adopt open flows: it then creates state in the
 //! middle of a connection, if the packet comes from inside or another function has translated it.
@@ -38,7 +39,7 @@ use crate::nf::decisions::Decisions;
 use crate::nf::rules::{Action, RuleMatch, RuleSet};
 use crate::nf::state_key;
 use crate::nf::timeouts::Timeouts;
-use crate::nf::{Changes, NetworkFunction, Packet};
+use crate::nf::{Changes, NetworkFunction, Packet, key_in};
 use crate::packet::headers::udp;
 use crate::packet::parsed::{IpVersion, Transport};
 use crate::verdict::{DropReason, Verdict};
@@ -149,7 +150,7 @@ impl Firewall {
     ) -> Verdict {
         changes.conditions.push(condition);
         changes.writes.push(Write::Put {
-            key: key_of(packet),
+            key: *key_in(&condition),
             value: flow.encode(),
             fill: Fill::default(),
             // A flow without states is written only for its opening packet, so `packet` has the
@@ -163,7 +164,6 @@ impl Firewall {
     #[cold]
     fn write_reset(
         &self,
-        packet: &Packet<'_>,
         flow: Flow,
         reset: Reset,
         condition: Condition,
@@ -172,7 +172,7 @@ impl Firewall {
         let state = FlowState::Tcp(TcpState::Reset);
         let value = reset.put_into(Flow { state, ..flow }.encode());
         changes.conditions.push(condition);
-        changes.writes.push(rewrite(key_of(packet), value, &self.timeouts));
+        changes.writes.push(rewrite(*key_in(&condition), value, &self.timeouts));
         Verdict::Forward
     }
 
@@ -253,7 +253,8 @@ impl Firewall {
         else {
             return Verdict::Forward;
         };
-        let unchanged = Condition::Version(key_of(packet), entry.version);
+        // Most segments change nothing, and need no key.
+        let unchanged = |packet: &Packet<'_>| Condition::Version(key_of(packet), entry.version);
         if state == TcpState::Reset && mutant::is(Mutant::ResetCuts) {
             return Verdict::Drop(DropReason::TcpState);
         }
@@ -264,43 +265,48 @@ impl Firewall {
                 let reset = Reset::decode(&entry.value);
                 if segment == Segment::Reset && reset.is_stray && !packet.parsed.is_stray {
                     let reset = Reset { is_stray: false, ..reset };
-                    return self.write_reset(packet, flow, reset, unchanged, changes);
+                    return self.write_reset(flow, reset, unchanged(packet), changes);
                 }
                 let from_inside = packet.side == Side::Inside;
                 let next = after_reset(reset.before, from_initiator, from_inside, segment);
                 let Some(state) = next.map(FlowState::Tcp) else { return Verdict::Forward };
-                self.write(packet, Flow { state, ..flow }, unchanged, changes)
+                self.write(packet, Flow { state, ..flow }, unchanged(packet), changes)
             }
             // The windows would grow stale, and cut the connection when the checks return.
             Step::Stay if windows(&entry.value)[3] != 0 && !self.has_window_checks => {
-                self.write(packet, flow, unchanged, changes)
+                self.write(packet, flow, unchanged(packet), changes)
             }
             Step::Stay => Verdict::Forward,
             Step::To(TcpState::Reset) => {
                 // After a FIN the expected number is less certain.
                 let is_stray = packet.parsed.is_stray && state == TcpState::Established;
                 self.write_reset(
-                    packet,
                     flow,
                     Reset { before: state, is_stray },
-                    unchanged,
+                    unchanged(packet),
                     changes,
                 )
             }
             Step::To(next) => {
                 let flow = Flow { state: FlowState::Tcp(next), ..flow };
-                self.write(packet, flow, unchanged, changes)
+                self.write(packet, flow, unchanged(packet), changes)
             }
             // The rules must allow the new connection like any other.
             Step::Reopen => {
                 packet.keeps_source = false;
-                self.open(packet, FlowState::Tcp(TcpState::SynSent), unchanged, changes, decisions)
+                self.open(
+                    packet,
+                    FlowState::Tcp(TcpState::SynSent),
+                    unchanged(packet),
+                    changes,
+                    decisions,
+                )
             }
             // The firewall was absent for a time, so its entry has missed segments.
             Step::Refuse if self.adopts(packet) => self.open(
                 packet,
                 FlowState::Tcp(TcpState::Established),
-                unchanged,
+                unchanged(packet),
                 changes,
                 decisions,
             ),

@@ -13,9 +13,9 @@
 //!       12      4, s       16
 //! ```
 //!
-//! *Grants.* A host may request a mapping by PCP ([`crate::functions::nat::pcp`]). RFC 6887 calls this an
-//! explicit mapping; packets create implicit ones. Both use the same two entries, and each entry
-//! has its own timer. Each packet from the host restarts the timer of `nat-out`. The timer of
+//! *Grants.* A host may request a mapping by PCP ([`crate::functions::nat::pcp`]). RFC 6887 calls
+//! this an explicit mapping; packets create implicit ones. Both use the same two entries, and each
+//! entry has its own timer. Each packet from the host restarts the timer of `nat-out`. The timer of
 //! `nat-in` runs only while there is a grant, and packets do not restart it: it ends the grant.
 //! After that the mapping remains if the host has sent packets through it, and is deleted
 //! otherwise.

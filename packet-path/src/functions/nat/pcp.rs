@@ -1,11 +1,11 @@
 //! Answers hosts that request mappings by the Port Control Protocol (RFC 6887; RFC 6888 REQ-9).
 //!
 //! Such an explicit mapping has a *grant* in the same two entries as a mapping that packets create
-//! ([`crate::functions::nat::mapping`]). The grant contains its lifetime, the time of the last request, and the
-//! host's nonce. No FIN or reset shortens it (section 15.1). While it lasts, all remote ends may
-//! send to the mapping. Filters let them pass (section 11), and so does a firewall, unless a rule
-//! denies the port to all remote ends. If a host deletes its mapping or lets the lifetime end, only
-//! the grant ends: flows through the mapping go on (section 11.3).
+//! ([`crate::functions::nat::mapping`]). The grant contains its lifetime, the time of the last
+//! request, and the host's nonce. No FIN or reset shortens it (section 15.1). While it lasts, all
+//! remote ends may send to the mapping. Filters let them pass (section 11), and so does a firewall,
+//! unless a rule denies the port to all remote ends. If a host deletes its mapping or lets the
+//! lifetime end, only the grant ends: flows through the mapping go on (section 11.3).
 //!
 //! **Processing is a fixed point** here as well. The server compares a request with the state. It
 //! either requests changes, or answers because the state matches. So every node gives the same

@@ -85,7 +85,13 @@ proptest! {
         let mut pool = FramePool::new(1).with_tails(1);
         let (head, merged) = merge(&sent, &mut pool);
         prop_assert_eq!(merged, sent.len());
-        prop_assert_eq!(cut(&head, &mut pool), sent);
+        let mut pieces = cut(&head, &mut pool);
+        // The sum 0 has two forms, and a cut writes the one that UDP needs.
+        let at = Run::begin(&sent[0]).unwrap().transport + tcp::field::CHECKSUM;
+        for piece in pieces.iter_mut().filter(|piece| get_u16(piece, at) == 0xffff) {
+            set_u16(piece, at, 0);
+        }
+        prop_assert_eq!(pieces, sent);
         prop_assert!(pool.tails.take().is_some());
     }
 

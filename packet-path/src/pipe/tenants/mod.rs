@@ -150,6 +150,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     fn note_functions(&mut self, added: &TenantChain<C>) {
         self.tenants.extended += usize::from(added.is_extended());
+        self.tenants.has_counted |= added.rules.is_some();
         self.has_loaded |= added.extension.as_ref().is_some_and(|it| it.has_local_memory());
     }
 
@@ -192,6 +193,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             return &mut self.tenants.first;
         }
         self.tenants.of_mut(&self.parking.get(place).arrived.frame)
+    }
+
+    #[inline(always)]
+    pub(super) fn is_extended_at(&self, place: u32) -> bool {
+        self.tenants.has_extension() && self.tenant_at(place).is_extended()
     }
 
     /// Returns the version of a tenant's settings.

@@ -104,6 +104,8 @@ pub(in crate::pipe) struct Tenants<C> {
     pub(super) count: usize,
     /// The number of all tenants with an extension.
     pub(super) extended: usize,
+    /// Whether any tenant has had counts of rules.
+    pub(super) has_counted: bool,
     /// Those that are removed, and may still have packets.
     pub(super) removed: Vec<TenantId>,
 }
@@ -112,6 +114,7 @@ impl<C: Stages> Tenants<C> {
     pub(in crate::pipe) fn new(first: TenantChain<C>) -> Self {
         Self {
             extended: first.is_extended().into(),
+            has_counted: first.rules.is_some(),
             first,
             further: Vec::new(),
             tags: Vec::new(),
@@ -131,6 +134,18 @@ impl<C: Stages> Tenants<C> {
     #[inline(always)]
     pub(in crate::pipe) const fn has_extension(&self) -> bool {
         self.extended > 0
+    }
+
+    /// Whether any tenant may count rules in the plain loop.
+    #[inline(always)]
+    pub(in crate::pipe) const fn has_rule_counts(&self) -> bool {
+        self.has_counted
+    }
+
+    /// Whether the tenant of a packet has an extension.
+    #[inline(always)]
+    pub(in crate::pipe) fn is_extended(&self, frame: &Frame) -> bool {
+        self.has_extension() && self.of(frame).is_extended()
     }
 
     #[inline(always)]

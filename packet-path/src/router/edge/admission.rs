@@ -34,6 +34,8 @@ pub struct Treatment {
     pub(crate) access_list: Option<Box<RuleSet>>,
     /// The time in which the rate of its policer carries the burst.
     pub(crate) burst_ns: Option<u64>,
+    /// Whether its quota has no rate of packets.
+    pub(crate) is_unlimited: bool,
     /// Whether the kernel path may not take its flows.
     pub(crate) stays_in_pipe: bool,
     pub probes: Option<Probes>,
@@ -48,6 +50,7 @@ impl Treatment {
             lacks_chain: !file.has_chain(),
             access_list: file.access_rules().ok().flatten().map(Box::new),
             burst_ns: file.policer.map(Policer::burst_ns),
+            is_unlimited: file.quota.packets_per_s.is_none(),
             stays_in_pipe: KERNEL_PATH.conflict_in(file).is_some(),
             probes: None,
         }

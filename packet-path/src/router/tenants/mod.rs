@@ -59,6 +59,8 @@ pub(super) struct Tenants {
     directory: Arc<Directory>,
     /// The counters of the cluster's own chain.
     own: Arc<TenantCounts>,
+    /// By id: the deadline of each VRF. A search for due ones then loads no others.
+    deadlines: Vec<Option<Time>>,
     /// No tenant is due earlier.
     due_at: Option<Time>,
     /// The position in `ids` at which the next search for due tenants begins.
@@ -86,6 +88,12 @@ impl Tenants {
             Mark::CLUSTER => Some(&self.own),
             tenant => self.shortcuts.summary(tenant).map(|it| &*it.counts),
         }
+    }
+
+    #[inline]
+    fn note_deadline(&mut self, tenant: TenantId, deadline: Option<Time>) {
+        self.deadlines[usize::from(tenant.0)] = deadline;
+        self.due_at = deadline.into_iter().chain(self.due_at).min();
     }
 
     pub(super) const fn next_deadline(&self) -> Option<Time> {
@@ -129,10 +137,13 @@ impl Router {
             tenant.vrf.set_topology(routing.topology);
         } else {
             let vrf = self.own.of_tenant(id, routing, self.own.neighbours.seed_for(id));
-            let Some(Tenants { all, ids, .. }) = self.tenants.as_deref_mut() else { return };
+            let Some(Tenants { all, ids, deadlines, .. }) = self.tenants.as_deref_mut() else {
+                return;
+            };
             let tenant = Tenant { logs_drop_at: Time(0), vrf };
             all.resize_with(all.len().max(usize::from(id.0) + 1), || None);
             all[usize::from(id.0)] = Some(Box::new(tenant));
+            deadlines.resize(all.len(), None);
             ids.push(id);
         }
         let summary = self.vrf_of(id).map(|vrf| Summary::of(vrf, counts));
@@ -203,7 +214,8 @@ impl Router {
         vrf.is_standby = self.own.is_standby;
         let result = work(vrf);
         self.own.output.append(&mut vrf.output);
-        tenants.due_at = vrf.next_deadline().into_iter().chain(tenants.due_at).min();
+        let deadline = vrf.next_deadline();
+        tenants.note_deadline(id, deadline);
         tenants.shortcuts.forget_routes(id);
         Some(result)
     }
@@ -213,6 +225,7 @@ impl Router {
         let Some(tenants) = self.tenants.as_deref_mut() else { return };
         tenants.all.iter_mut().flatten().for_each(|tenant| tell(&mut tenant.vrf));
         tenants.ids.iter().for_each(|id| tenants.shortcuts.forget_routes(*id));
+        tenants.deadlines.fill(Some(Time(0)));
         tenants.due_at = Some(Time(0));
     }
 
@@ -229,6 +242,11 @@ impl Router {
             }
             tenants.turn = (tenants.turn + 1) % tenants.ids.len();
             let id = tenants.ids[tenants.turn];
+            let noted = tenants.deadlines[usize::from(id.0)];
+            if noted.is_none_or(|at| at > now) {
+                tenants.note_deadline(id, noted);
+                continue;
+            }
             let Some(Tenant { vrf, .. }) = tenants.get_mut(id) else { continue };
             let is_due = vrf.next_deadline().is_some_and(|at| at <= now);
             if is_due {
@@ -237,7 +255,8 @@ impl Router {
                 vrf.on_deadline(now, pool);
             }
             self.own.output.append(&mut vrf.output);
-            tenants.due_at = vrf.next_deadline().into_iter().chain(tenants.due_at).min();
+            let deadline = vrf.next_deadline();
+            tenants.note_deadline(id, deadline);
             if is_due {
                 tenants.shortcuts.forget_routes(id);
             }

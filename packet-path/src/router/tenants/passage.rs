@@ -17,6 +17,9 @@ use crate::verdict::DropReason;
 use nearstate_placement::Side;
 use nearstate_store::{Address, TenantId, Time};
 
+/// The routes of fewer tenants stay in the processor's cache.
+const PREFETCHED_MIN: usize = 16;
+
 /// What a frame adds to the usage of its tenant once it has left.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reading {
@@ -88,16 +91,18 @@ impl Router {
         let Some(side) = side else { return Arrival::Dropped(DropReason::OtherVlan) };
         frame.side = side;
         wire::remove_tag(frame);
-        if !summary.counts.packets.admits(now) {
+        if !summary.admits(now) {
             let arrival = tenant.vrf.on_beyond_quota(now, frame);
             if arrival != Arrival::Dropped(DropReason::QuotaReached) {
                 self.with_tenant(attached.tenant, |_| {});
             }
             return arrival;
         }
-        if !has_shortcut
-            || !self.own.layout.link(link).is_some_and(|link| summary.forwards(frame, link))
-        {
+        let is_forwarded = match self.own.layout.link(link) {
+            Some(link) if has_shortcut => summary.forwards(frame, link),
+            _ => false,
+        };
+        if !is_forwarded {
             let arrival = tenant.vrf.on_attached(now, frame).alone();
             if arrival != Arrival::ForPipe {
                 self.with_tenant(attached.tenant, |_| {});
@@ -141,7 +146,7 @@ impl Router {
         let both =
             self.tenants.as_deref().and_then(|all| all.get(id).zip(all.shortcuts.summary(id)));
         let (tenant, summary) = both.filter(|it| !it.1.has_vpn).ok_or(DropReason::NotServed)?;
-        if !summary.counts.packets.admits(now) {
+        if !summary.admits(now) {
             return Err(DropReason::QuotaReached);
         }
         if summary.is_special {
@@ -156,6 +161,15 @@ impl Router {
     pub(crate) fn charge_tail(&self, now: Time, head: &Frame, tail: TailSize) {
         let counts = self.tenants.as_ref().and_then(|all| all.counts_of(head.mark().tenant));
         counts.iter().for_each(|counts| counts.packets.spend(now, tail.segments.into()));
+    }
+
+    /// Starts to load the routes of rewritten frames, so that their waits for memory overlap.
+    #[inline]
+    pub(crate) fn prefetch_routes(&self, frames: &[Frame]) {
+        if let Some(tenants) = self.tenants.as_deref().filter(|it| it.ids.len() >= PREFETCHED_MIN) {
+            let inbound = frames.iter().filter(|frame| frame.side == Side::Inside);
+            inbound.for_each(|frame| tenants.shortcuts.prefetch(frame));
+        }
     }
 
     /// Does [`Router::on_leaving`] in a router with tenants.
@@ -307,7 +321,7 @@ impl Router {
     }
 
     /// Returns what a frame that is about to leave will add to the usage.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn reading(&self, frame: &Frame, tail: TailSize) -> Option<Reading> {
         let mark = self.has_tenants().then(|| frame.mark()).filter(|mark| mark.is_metered)?;
         let segments = u64::from(tail.segments);

@@ -10,20 +10,22 @@
 use crate::frame::{AttachmentId, Frame, Wire};
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
 use crate::packet::headers::ipv4::{self, Ipv4Packet};
+use crate::packet::integers::get_array;
 use crate::packet::mss;
 use crate::router::edge::Treatment;
 use crate::router::layout::Link;
-use crate::router::{Vrf, write_macs};
+use crate::router::{Vrf, destination, source, write_macs};
 use crate::tenant_counts::TenantCounts;
 use core::net::IpAddr;
 use nearstate_placement::Side;
+use nearstate_store::host::region::prefetch_value;
 use nearstate_store::{Address, TenantId, Time};
 use std::sync::Arc;
 
 /// The number of sets in the table of routes. It takes 2 MiB.
 const SETS: usize = 1 << 15;
-/// Time after which the router decides again, and so notices that a neighbour's entry is old.
-const ROUTE_MS: u64 = 1_000;
+/// Time after which a VRF with learned routes decides again. Their changes begin no epoch.
+const LEARNED_ROUTE_MS: u64 = 1_000;
 
 /// The IPv4 addresses from a first to a last one.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +59,7 @@ pub(super) struct Summary {
     /// Whether its VRF must admit each packet.
     pub(super) is_special: bool,
     pub(super) has_vpn: bool,
+    is_unlimited: bool,
     /// Routes of another epoch are void.
     epoch: u32,
     /// Those of the attachments inside and outside, if the tenant is simple.
@@ -96,11 +99,23 @@ impl Summary {
             is_simple,
             is_special: vrf.treatment.is_special(),
             has_vpn,
+            is_unlimited: vrf.treatment.is_unlimited,
             epoch: 0,
             wires: [Side::Inside, Side::Outside].map(wire),
             near: [inside, others],
             external,
         }
+    }
+
+    /// Spends one packet of the tenant's rate. Without a rate, the packet needs the counters only
+    /// when it leaves.
+    #[inline(always)]
+    pub(super) fn admits(&self, now: Time) -> bool {
+        if self.is_unlimited {
+            prefetch_value(self.counts.first_word());
+            return true;
+        }
+        self.counts.packets.admits(now)
     }
 
     #[inline(always)]
@@ -150,13 +165,18 @@ impl RouteKey {
     #[inline(always)]
     pub(super) fn of(tenant: TenantId, frame: &Frame) -> Option<Self> {
         let to = ipv4_destination(frame).filter(|_| !frame.is_own && frame.cut_as.is_none())?;
-        Some(Self(u64::from(tenant.0) << 33 | (frame.side as u64) << 32 | u64::from(to)))
+        Some(Self::new(tenant, frame.side, to))
+    }
+
+    #[inline(always)]
+    fn new(tenant: TenantId, side: Side, to: u32) -> Self {
+        Self(u64::from(tenant.0) << 33 | (side as u64) << 32 | u64::from(to))
     }
 
     /// A sender that chooses colliding destinations only sends their packets to the routers.
     #[inline(always)]
     const fn set(self) -> usize {
-        (nearstate_store::splitmix::mix(self.0) as usize) % SETS
+        (self.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - SETS.ilog2())) as usize
     }
 }
 
@@ -226,6 +246,17 @@ impl Shortcuts {
         self.changed.pop().inspect(|tenant| self.is_changed[usize::from(tenant.0)] = false)
     }
 
+    /// Starts to load the route of a frame that is about to leave inside.
+    #[inline(always)]
+    pub(super) fn prefetch(&self, frame: &Frame) {
+        // The bytes of another packet than IPv4 only select a useless set.
+        let to = get_array(&*frame.bytes, IP_AT + ipv4::field::DESTINATION.start);
+        let key = RouteKey::new(frame.mark().tenant, Side::Inside, u32::from_be_bytes(to));
+        if let Some(RouteSet([first, _])) = self.routes.get(key.set()) {
+            prefetch_value(&first.key);
+        }
+    }
+
     /// Addresses a frame by its route, if that is known. `from` is the Ethernet address of a wire.
     #[inline(always)]
     pub(super) fn address(
@@ -256,16 +287,26 @@ impl Shortcuts {
         else {
             return;
         };
+        // The VRF must see the first use of an old entry, because that asks the neighbour again.
+        let choice = vrf.choose(frame.side, || source(frame), &destination(frame));
+        let Some(refresh_at) = choice.and_then(|it| vrf.neighbours.refresh_at(it.hop)) else {
+            return;
+        };
+        let longest =
+            if vrf.learns.contains(&true) { now.plus_ms(LEARNED_ROUTE_MS) } else { refresh_at };
         let route = CachedRoute {
             key,
-            until_ns: now.plus_ms(ROUTE_MS).0,
+            until_ns: refresh_at.min(longest).0,
             epoch: summary.epoch,
             mac: EthernetFrame::new_unchecked(frame.as_slice()).destination().0,
             mtu: interface.mtu as u16,
             clamp_mss_to: interface.clamp_mss_to.unwrap_or(0) as u16,
         };
         let Some(RouteSet(set)) = self.routes.get_mut(key.set()) else { return };
-        let own = set.iter().position(|it| it.key == key);
-        set[own.unwrap_or(usize::from(set[1].until_ns < set[0].until_ns))] = route;
+        // The older route of the set goes. Those to static neighbours never expire.
+        if set[0].key != key {
+            set[1] = set[0];
+        }
+        set[0] = route;
     }
 }

@@ -21,6 +21,13 @@ use crate::verdict::DropReason;
 use nearstate_placement::Side;
 use nearstate_store::{Address, Time};
 
+/// What follows the Ethernet header of a frame for the router.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::router) struct Payload {
+    pub(in crate::router) ether_type: u16,
+    pub(in crate::router) is_group: bool,
+}
+
 /// What a VRF makes of a frame. Only the VRF of `default` has labels and detours.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::router) enum Received {
@@ -42,22 +49,25 @@ impl Received {
 }
 
 impl Vrf {
-    /// Finds the attachment of a frame, and decides on it.
+    /// Finds the attachment of a frame, and checks its Ethernet header.
     #[inline(always)]
-    pub(in crate::router) fn receive(&mut self, now: Time, frame: &mut Frame) -> Received {
-        if !self.is_plain
-            && let Err(reason) = self.attach(frame)
-        {
-            return Received::Decided(Arrival::Dropped(reason));
+    pub(in crate::router) fn receive(&mut self, frame: &mut Frame) -> Result<Payload, Arrival> {
+        if !self.is_plain {
+            self.attach(frame).map_err(Arrival::Dropped)?;
         }
-        self.on_attached(now, frame)
+        self.check_ethernet(frame)
+    }
+
+    /// Decides on a frame with a known attachment.
+    #[inline(always)]
+    pub(in crate::router) fn on_attached(&mut self, now: Time, frame: &mut Frame) -> Received {
+        let payload = self.check_ethernet(frame);
+        payload.map_or_else(Received::Decided, |payload| self.on_payload(now, frame, payload))
     }
 
     #[inline(always)]
-    pub(in crate::router) fn on_attached(&mut self, now: Time, frame: &mut Frame) -> Received {
-        let Some(header) = frame.as_slice().first_chunk::<IP_AT>() else {
-            return Received::Decided(Arrival::ForPipe);
-        };
+    fn check_ethernet(&mut self, frame: &Frame) -> Result<Payload, Arrival> {
+        let header = frame.as_slice().first_chunk::<IP_AT>().ok_or(Arrival::ForPipe)?;
         let header = EthernetFrame::new_unchecked(header);
         let to = header.destination();
         let from = header.source();
@@ -66,18 +76,29 @@ impl Vrf {
             if from == interface.shared_mac {
                 self.presence.on_other_node();
             }
-            return Received::Decided(Arrival::Dropped(DropReason::OwnFrame));
+            return Err(Arrival::Dropped(DropReason::OwnFrame));
         }
         if to != interface.shared_mac && to != interface.node_mac && !to.is_group() {
-            return Received::Decided(Arrival::Dropped(DropReason::OtherStation));
+            return Err(Arrival::Dropped(DropReason::OtherStation));
         }
-        Received::Decided(match header.ether_type() {
-            ethernet::TYPE_IPV4 => self.on_ipv4(now, frame, to.is_group()),
-            ethernet::TYPE_IPV6 => self.on_ipv6(now, frame, to.is_group()),
+        Ok(Payload { ether_type: header.ether_type(), is_group: to.is_group() })
+    }
+
+    #[inline(always)]
+    pub(in crate::router) fn on_payload(
+        &mut self,
+        now: Time,
+        frame: &mut Frame,
+        payload: Payload,
+    ) -> Received {
+        let Payload { ether_type, is_group } = payload;
+        Received::Decided(match ether_type {
+            ethernet::TYPE_IPV4 => self.on_ipv4(now, frame, is_group),
+            ethernet::TYPE_IPV6 => self.on_ipv6(now, frame, is_group),
             ethernet::TYPE_ARP => self.on_arp(now, frame),
             ethernet::TYPE_VLAN => return self.on_tagged(now, frame),
             ethernet::TYPE_SERVICE_VLAN => Arrival::Dropped(DropReason::OtherVlan),
-            mpls::ETHER_TYPE => return self.check_labelled(frame, to.is_group()),
+            mpls::ETHER_TYPE => return self.check_labelled(frame, is_group),
             TYPE_PROBE if is_probe(frame) => return Received::DetourProbe,
             _ => Arrival::ForPipe,
         })
@@ -100,7 +121,7 @@ impl Vrf {
             return Received::Decided(Arrival::Dropped(self.on_unknown_vlan(unknown)));
         }
         wire::remove_tag(frame);
-        self.receive(now, frame)
+        self.on_attached(now, frame)
     }
 
     /// Checks where a frame with labels comes from. Without an edge the pipe drops it, as all that
@@ -119,7 +140,12 @@ impl Vrf {
     }
 
     #[inline]
-    fn on_ipv4(&mut self, now: Time, frame: &mut Frame, is_group: bool) -> Arrival {
+    pub(in crate::router) fn on_ipv4(
+        &mut self,
+        now: Time,
+        frame: &mut Frame,
+        is_group: bool,
+    ) -> Arrival {
         let side = frame.side;
         let Some(header) =
             frame.as_mut_slice()[IP_AT..].first_chunk_mut::<{ ipv4::HEADER_BYTES }>()
@@ -145,7 +171,12 @@ impl Vrf {
     }
 
     #[inline]
-    fn on_ipv6(&mut self, now: Time, frame: &mut Frame, is_group: bool) -> Arrival {
+    pub(in crate::router) fn on_ipv6(
+        &mut self,
+        now: Time,
+        frame: &mut Frame,
+        is_group: bool,
+    ) -> Arrival {
         let Some(header) = frame.as_slice()[IP_AT..].first_chunk::<{ ipv6::HEADER_BYTES }>() else {
             return Arrival::ForPipe;
         };

@@ -1,7 +1,8 @@
 //! The VRF of one tenant: its attachments, routes, neighbours, addresses and limits of errors.
 //!
 //! Each tenant has one in each packet thread, and `default` is no exception. A VRF knows no other
-//! one, so equal addresses of two tenants never meet. [`super::Router`] passes packets between them.
+//! one, so equal addresses of two tenants never meet. [`super::Router`] passes packets between
+//! them.
 
 pub(super) mod advertising;
 mod announcement;
@@ -66,7 +67,7 @@ pub struct Vrf {
     /// The attachment of each uplink of the chain, if the node has it.
     uplinks: Vec<Option<AttachmentId>>,
     /// Whether BGP may have routes, inside and outside.
-    learns: [bool; 2],
+    pub(super) learns: [bool; 2],
     /// External addresses of the chain, sorted.
     pub(super) external: Vec<Address>,
     /// Addresses of services, sorted. The router answers pings to them.

@@ -67,7 +67,8 @@ fn outcomes(functions: &str) -> Vec<String> {
         "allow out any log name out",
     ];
     let nat = "nat.addresses = ['198.19.0.0/30']\nnat.untranslated = ['192.0.2.0/24']\n\
-               nat.static = [{ protocol = 'tcp', external = '198.19.0.1:22', inside = '10.0.0.9:22' }]";
+               nat.static = [{ protocol = 'tcp', external = '198.19.0.1:22', \
+               inside = '10.0.0.9:22' }]";
     let settings = settings(&rules).replace("'firewall'", functions) + nat;
     let mut cluster = TestCluster::new(&settings).unwrap();
     let syn = |from, to| PacketBuilder::tcp(from, to).flags(SYN).build();

@@ -1,14 +1,14 @@
 //! NAT44: many inside hosts share a pool of external IPv4 addresses (RFC 4787, 5382, 5508).
 //!
-//! This module also contains what NAT64 ([`crate::functions::nat::nat64`]) shares. The two differ only in what
-//! the packets of inside hosts look like ([`Inside`]).
+//! This module also contains what NAT64 ([`crate::functions::nat::nat64`]) shares. The two differ
+//! only in what the packets of inside hosts look like ([`Inside`]).
 //!
 //! The mapping is endpoint-independent (RFC 4787 REQ-1, RFC 5382 REQ-1): an inside endpoint has one
 //! external endpoint for each protocol, for all destinations. A mapping is two entries. One
 //! transaction writes both and takes the port, so neither entry exists without the other, and no
 //! port has two holders (RFC 4787 REQ-3). All remote ends may send to a mapping, unless a
-//! [`NatFilter`](crate::functions::nat::nat_filter::NatFilter) or a firewall behind the NAT drops their packets
-//! (REQ-8).
+//! [`NatFilter`](crate::functions::nat::nat_filter::NatFilter) or a firewall behind the NAT drops
+//! their packets (REQ-8).
 //!
 //! The NAT never creates, refreshes or ends a mapping because of an ICMP error (RFC 4787 REQ-12,
 //! RFC 5508 REQ-6) or of a packet from outside. It never selects a port itself: the store's pool
@@ -31,11 +31,11 @@
 //!
 //! A mapping lives as long as its inside endpoint sends ([`crate::nf::timeouts`]). Only a SYN from
 //! inside creates a TCP mapping (RFC 6146 section 3.5.2.2), and the phase of its connection
-//! determines its lifetime ([`crate::functions::nat::mapping_life`], RFC 7857 section 2). Both directions need
-//! that phase, so both entries contain it, and the NAT writes both when it changes.
+//! determines its lifetime ([`crate::functions::nat::mapping_life`], RFC 7857 section 2). Both
+//! directions need that phase, so both entries contain it, and the NAT writes both when it changes.
 //!
-//! [`crate::functions::nat::mapping`] defines the layout of the entries. A host may also request a mapping
-//! ([`crate::functions::nat::pcp`]); the entries then contain that grant.
+//! [`crate::functions::nat::mapping`] defines the layout of the entries. A host may also request a
+//! mapping ([`crate::functions::nat::pcp`]); the entries then contain that grant.
 
 pub mod by_address;
 mod hosts;

@@ -2,10 +2,10 @@
 //!
 //! Inside hosts reach IPv4 hosts by IPv6 addresses with a prefix ([`Nat64Prefix`]). NAT64 shares
 //! mappings, lifetimes, ports, quotas, static mappings, filters and hairpinning with NAT44
-//! ([`crate::functions::nat::nat44`]), because the entries of a mapping can hold endpoints of either IP
-//! version. A mapping is a BIB entry in the words of RFC 6146. There is no session table: a
-//! [`NatFilter`](crate::functions::nat::nat_filter::NatFilter) filters by endpoints, and the mapping itself
-//! tracks its TCP connection. A subscriber is one IPv6 address.
+//! ([`crate::functions::nat::nat44`]), because the entries of a mapping can hold endpoints of
+//! either IP version. A mapping is a BIB entry in the words of RFC 6146. There is no session table:
+//! a [`NatFilter`](crate::functions::nat::nat_filter::NatFilter) filters by endpoints, and the
+//! mapping itself tracks its TCP connection. A subscriber is one IPv6 address.
 //!
 //! Translation changes the protocol number of ICMPv6 to that of ICMP. A mapping is stored under the
 //! IPv4 number, like its port.

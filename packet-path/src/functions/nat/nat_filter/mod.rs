@@ -8,8 +8,8 @@
 //! endpoint-independent. The permission belongs to the inside endpoint and not to a port of the
 //! pool, so the next holder of that port does not inherit it.
 //!
-//! Every remote end may send to a mapping that a host requested by PCP ([`crate::functions::nat::pcp`], RFC
-//! 6887 section 11).
+//! Every remote end may send to a mapping that a host requested by PCP
+//! ([`crate::functions::nat::pcp`], RFC 6887 section 11).
 //!
 //! Packets from outside and ICMP errors never give, refresh or end a permission. The filter does
 //! not check the sender of an ICMP error (RFC 4787 REQ-12a): the flow that the error quotes

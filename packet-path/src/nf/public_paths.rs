@@ -1,4 +1,4 @@
-//! The released paths of the built-in functions, which lie in `functions`.
+//! The paths by which programs name the built-in functions. Their code lies in `functions`.
 
 pub use crate::functions::balancer::{hairpin, load_balancer, maglev};
 pub use crate::functions::firewall::{self, tcp_state};
