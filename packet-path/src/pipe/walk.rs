@@ -122,7 +122,10 @@ pub(super) fn walk<C: Stages>(
                         valid_until = valid_until.min(until);
                         found
                     }
-                    Err(stop) => return Progress::Stopped(stop),
+                    Err(stop) => {
+                        *decisions = Decisions::NONE;
+                        return Progress::Stopped(stop);
+                    }
                 }
             }
         };

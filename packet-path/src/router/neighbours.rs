@@ -190,7 +190,7 @@ impl Neighbours {
         }
     }
 
-    /// Returns a secret seed for the router of a tenant.
+    /// Returns a secret seed for the VRF of a tenant.
     pub(super) const fn seed_for(&self, tenant: TenantId) -> u64 {
         nearstate_store::splitmix::mix(self.key ^ tenant.0 as u64)
     }

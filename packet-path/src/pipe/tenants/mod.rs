@@ -170,7 +170,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             let tenant = tenants.get(id).filter(|_| tenants.id_of(&arrived.frame) == id)?;
             if tenant.is_extended() {
                 let position = Position::Parked(place);
-                let is_hairpin = parts.is_extended() && buffers.pass(position).lasting.is_hairpin;
+                let is_hairpin = match parts.is_extended() {
+                    true => buffers.pass(position).lasting.is_hairpin,
+                    false => parts.is_hairpin(arrived.frame.side, &arrived.parsed.tuple),
+                };
                 buffers.clear(position);
                 buffers.pass(position).lasting.is_hairpin = is_hairpin;
             }

@@ -1,4 +1,4 @@
-//! What the router of a tenant does with a packet before the chain: the access list, the policer,
+//! What the VRF of a tenant does with a packet before the chain: the access list, the policer,
 //! and the choice whether the packet passes the chain at all.
 
 use crate::config::tenant::abilities::KERNEL_PATH;

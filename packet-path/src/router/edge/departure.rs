@@ -35,7 +35,7 @@ struct Path {
 }
 
 impl Router {
-    /// Returns the route of a customer's packet, unless only the customer's router decides.
+    /// Returns the route of a customer's packet, unless only the customer's VRF decides.
     #[inline(always)]
     pub(super) fn way_of(&self, customer: &Vrf, side: Side, to: &Address) -> Option<Found<Way>> {
         let may_go_far = side == Side::Outside && customer.is_outside(side, || *to);
@@ -99,7 +99,7 @@ impl Router {
             Some(hop) => customer.leave_by(now, packet, hop, pool),
             None => customer.leave_by_routes(now, packet, pool),
         };
-        if !matches!(left, Ok(Some(_))) || !customer.output.is_empty() {
+        if !matches!(left, Ok(Some(_))) || customer.has_news() {
             self.with_tenant(id, |_| {});
         }
         left
@@ -166,7 +166,7 @@ impl Router {
         }
     }
 
-    /// Lets the router of a packet's customer send the error about it.
+    /// Lets the VRF of a packet's customer send the error about it.
     #[cold]
     fn report_to_customer(
         &mut self,

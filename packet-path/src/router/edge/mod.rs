@@ -1,8 +1,8 @@
 //! The router as a provider edge: the packets of the cluster's sessions, its tables, and labels.
 //!
-//! The node's router, and that of each tenant with a table, holds the same [`Forwarding`]. A
-//! customer's router admits a packet on arrival (`admission`), and starts to load its route. The
-//! node's router looks the route up when the packet leaves (`departure`), so the loads of a burst
+//! The VRF of `default`, and that of each tenant with a table, holds the same [`Forwarding`]. A
+//! customer's VRF admits a packet on arrival (`admission`), and starts to load its route. The
+//! router looks the route up when the packet leaves (`departure`), so the loads of a burst
 //! overlap. A packet that needs no chain is marked, and the driver takes it past the pipe.
 //!
 //! **Invariant:** A packet changes its customer only by a route to another table. Test:
@@ -77,7 +77,7 @@ impl Router {
 }
 
 impl Vrf {
-    /// Keeps the link, unless this is the router of a tenant without a table.
+    /// Keeps the link, unless this is the VRF of a tenant without a table.
     pub(super) fn link_to_edge(&mut self, link: Option<&EdgeLink>) {
         let before = (self.table().is_some(), self.loopback);
         let table = self.table_id();
@@ -108,7 +108,7 @@ impl Vrf {
         }
     }
 
-    /// Starts to load what [`Router::prefetch_way`] reads.
+    /// Starts to load what [`Vrf::prefetch_way`] reads.
     #[inline(always)]
     fn prefetch_root(&self, to: IpAddr) {
         if let (IpAddr::V4(to), Some(table)) = (to, self.table()) {

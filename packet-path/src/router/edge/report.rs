@@ -31,7 +31,7 @@ impl Router {
         self.own.edge.as_ref().map(|edge| edge.forwarding.clone())
     }
 
-    /// Returns the router of the wires by which a tenant's packets come from a side.
+    /// Returns the VRF of the wires by which a tenant's packets come from a side.
     pub(crate) fn receiver_of(&self, tenant: TenantId, side: Side) -> &Vrf {
         let own = self.vrf_of(tenant);
         own.filter(|it| side == Side::Inside || it.layout.has_outside()).unwrap_or(&self.own)

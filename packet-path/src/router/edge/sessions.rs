@@ -48,7 +48,7 @@ impl Router {
         lanes.is_some_and(|it| self.own.role == Role::First && it.has_outgoing())
     }
 
-    /// Sends the packets of the edge, each by the router of its table.
+    /// Sends the packets of the edge, each by the VRF of its table.
     pub(in crate::router) fn send_edge_packets(&mut self, now: Time, pool: &mut FramePool) {
         let edge = self.own.edge.as_ref().filter(|_| self.has_edge_packets());
         let Some(lanes) = edge.and_then(|edge| edge.lanes.clone()) else { return };

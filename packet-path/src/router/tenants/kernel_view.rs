@@ -18,12 +18,12 @@ impl Router {
         self.tenants.as_mut()?.shortcuts.take_changed()
     }
 
-    /// Does [`Router::take_changed_neighbours`] for the VRF of a tenant.
+    /// Does [`Vrf::take_changed_neighbours`] for the VRF of a tenant.
     pub(crate) fn take_changed_neighbours_of(&mut self, id: TenantId) -> Option<ChangedNeighbours> {
         self.vrf_of_mut(id)?.take_changed_neighbours()
     }
 
-    /// Returns the router and the counters of a tenant, if it may use the kernel path.
+    /// Returns the VRF and the counters of a tenant, if it may use the kernel path.
     pub(crate) fn tenant_for_kernel(&self, id: TenantId) -> Option<(&Vrf, &Arc<TenantCounts>)> {
         let vrf = self.vrf_of(id).filter(|it| !it.treatment.stays_in_pipe)?;
         Some((vrf, &self.tenants.as_ref()?.shortcuts.summary(id)?.counts))

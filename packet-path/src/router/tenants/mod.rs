@@ -213,6 +213,7 @@ impl Router {
         let vrf = &mut tenants.get_mut(id)?.vrf;
         vrf.is_standby = self.own.is_standby;
         let result = work(vrf);
+        vrf.has_new_request = false;
         self.own.output.append(&mut vrf.output);
         let deadline = vrf.next_deadline();
         tenants.note_deadline(id, deadline);

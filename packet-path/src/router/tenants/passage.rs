@@ -213,7 +213,7 @@ impl Router {
                 }
                 let left = vrf.on_own_leaving(now, (frame, valid_until), pool);
                 match &left {
-                    Ok(Some(frame)) if vrf.output.is_empty() => {
+                    Ok(Some(frame)) if !vrf.has_news() => {
                         key.inspect(|key| shortcuts.note(now, *key, vrf, frame));
                     }
                     _ => drop(self.with_tenant(mark.tenant, |_| {})),
@@ -294,7 +294,7 @@ impl Router {
         mark.map_or(Some(&self.own), |mark| self.vrf_of(mark.tenant))
     }
 
-    /// Returns the tenant with the router that reaches an end of a packet on this side.
+    /// Returns the tenant with the VRF that reaches an end of a packet on this side.
     pub(in crate::router) fn tenant_towards(
         &self,
         frame: &Frame,
@@ -308,7 +308,7 @@ impl Router {
         .then_some(id)
     }
 
-    /// Lets the router that reaches the sender of a dropped packet write the error.
+    /// Lets the VRF that reaches the sender of a dropped packet write the error.
     pub(in crate::router) fn answer_sender(
         &mut self,
         frame: &mut Frame,

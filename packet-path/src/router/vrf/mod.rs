@@ -92,6 +92,8 @@ pub struct Vrf {
     learned_changes: LearnedChanges,
     pub(super) neighbours: Neighbours,
     pub(super) requests: Requests,
+    /// Whether a packet has opened a request since the router has noted the deadline.
+    pub(super) has_new_request: bool,
     pub(super) gateways: Gateways,
     pub(super) sessions: Sessions,
     advertising: Advertising,
@@ -141,6 +143,7 @@ impl Vrf {
             learned_changes: LearnedChanges::default(),
             neighbours: Neighbours::with_room(seed, room),
             requests: Requests::with_room(seed, room),
+            has_new_request: false,
             gateways: Gateways::default(),
             sessions: Sessions::new(seed),
             advertising: Advertising::new(seed),
@@ -291,6 +294,12 @@ impl Vrf {
             Some(zones) => zones.of(&address()) == zones.outside(),
             None => side == Side::Outside,
         }
+    }
+
+    /// Whether a packet that has left has caused frames or a deadline, which the router must take.
+    #[inline(always)]
+    pub(super) fn has_news(&self) -> bool {
+        !self.output.is_empty() || self.has_new_request
     }
 
     /// Whether other tenants use this VRF's outside, or have used it. Frames have marks then.

@@ -100,6 +100,7 @@ impl Vrf {
     #[cold]
     pub(in crate::router) fn refresh(&mut self, now: Time, station: Station, pool: &mut FramePool) {
         self.requests.open(now, self.target(station));
+        self.has_new_request = true;
         self.send_requests(now, 1, pool);
     }
 
