@@ -135,7 +135,7 @@ struct RunArgs {
     /// Number of tenants in the experiment `tenants`, from 2 to 1900 [default: 500]
     #[arg(long, value_name = "N")]
     tenants: Option<u16>,
-    /// The parts of the experiment `tenants` [default: all]
+    /// The parts of the experiment `tenants`; `kernel` is left out without root [default: all]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST")]
     parts: Vec<TenantsPart>,
     /// Duration of `soak`, from 1 to 10080 [default: 20]

@@ -417,7 +417,7 @@ pub(crate) fn expect(command: &mut Command) -> Result<Output, LabError> {
 }
 
 /// Runs a command with a text as its input.
-fn run_with_input(command: &mut Command, text: &str) -> Result<(), LabError> {
+pub(crate) fn run_with_input(command: &mut Command, text: &str) -> Result<(), LabError> {
     let run = |command: &mut Command| {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn()?;

@@ -63,7 +63,8 @@ pub enum Experiment {
     Routes,
     /// Slow down a backend and add a greedy client: without feedback, with it, and with haproxy
     Feedback,
-    /// Check and measure hundreds of tenants with equal addresses; needs no lab and no root
+    /// Check and measure hundreds of tenants with equal addresses; needs no lab, and root only for
+    /// the part `kernel`
     Tenants,
     /// Kill and pause the speaker of a provider edge, and count the resets at BIRD and FRR
     Nonstop,

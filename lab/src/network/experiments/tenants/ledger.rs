@@ -48,7 +48,11 @@ impl Ledger {
     }
 
     fn of(&self, sink: &Sink) -> [u64; 5] {
-        self.usage.get(&sink.tenant.name()).copied().unwrap_or_default()
+        self.named(&sink.tenant.name())
+    }
+
+    pub(super) fn named(&self, tenant: &str) -> [u64; 5] {
+        self.usage.get(tenant).copied().unwrap_or_default()
     }
 
     pub(super) fn packets(&self) -> u64 {

@@ -1,10 +1,12 @@
 //! The experiment `tenants`: hundreds of tenants with equal addresses on one cluster.
 //!
-//! It needs no lab and no root. The nodes are processes of this program with ports in shared
-//! memory, and one thread of this process is all hosts and servers.
+//! It needs no lab. The nodes are processes of this program with ports in shared memory, and one
+//! thread of this process is all hosts and servers. Only the part [`kernel`] has real interfaces,
+//! and needs root.
 
 mod growth;
 mod isolation;
+mod kernel;
 mod ledger;
 mod node;
 mod rates;
@@ -45,6 +47,8 @@ pub enum TenantsPart {
     Flood,
     /// Compare a chain with metering and NAT records with one without them
     Metering,
+    /// Check tenants in the kernel path, and compare their TCP with that of `default`; needs root
+    Kernel,
 }
 
 /// What the experiment does.
@@ -71,9 +75,9 @@ impl Plan {
     }
 
     pub(crate) fn run(&self) -> Result<LabReport, LabError> {
-        use TenantsPart::{Flood, Growth, Isolation, Metering, Throughput};
+        use TenantsPart::{Flood, Growth, Isolation, Kernel, Metering, Throughput};
         let mut findings = Findings::new(self);
-        for part in [Isolation, Growth, Throughput, Flood, Metering] {
+        for part in [Isolation, Growth, Throughput, Flood, Metering, Kernel] {
             if !self.parts.is_empty() && !self.parts.contains(&part) {
                 continue;
             }
@@ -84,6 +88,7 @@ impl Plan {
                 Throughput => rates::of_many_tenants(self, &mut findings)?,
                 Flood => rates::beside_a_flood(self, &mut findings)?,
                 Metering => rates::with_metering(self, &mut findings)?,
+                Kernel => kernel::run(self, &mut findings)?,
             }
         }
         Ok(findings.into_report())

@@ -29,20 +29,30 @@ pub(super) struct Setup {
     pub(super) entries: u32,
     /// The directory for NAT records, if the nodes keep them.
     pub(super) records: Option<PathBuf>,
+    /// Router and chain of nodes with packet sockets. Each uses the interface with its own name.
+    pub(super) trunk: Option<String>,
 }
 
 impl Setup {
     pub(super) fn new(nodes: u16, tenants: &[Tenant]) -> Self {
-        Self { nodes, entries: tenants.iter().map(|it| it.entries).sum(), records: None }
+        let entries = tenants.iter().map(|it| it.entries).sum();
+        Self { nodes, entries, records: None, trunk: None }
     }
 
     fn configuration(&self, name: &str, directory: &Path, seed: Option<SocketAddr>) -> String {
         let quoted = |path: &Path| toml::Value::from(path.to_string_lossy().as_ref());
-        let (port, directory) =
-            (quoted(&directory.join(format!("{name}.ring"))), quoted(directory));
+        let port = if self.trunk.is_some() {
+            format!("kind = 'af-packet', inside = '{name}', outside = '{name}'")
+        } else {
+            let path = quoted(&directory.join(format!("{name}.ring")));
+            format!("kind = 'shm', path = {path}, ring = {RING}")
+        };
+        let directory = quoted(directory);
+        // A chain on a trunk has one external address, with too few ports for more slots.
+        let slots = if self.trunk.is_some() { 256 } else { 1024 };
         let start = match seed {
             Some(seed) => format!("join = {{ seeds = ['{seed}'] }}"),
-            None => format!("form = {{ slots = 1024, shards = {} }}", self.nodes),
+            None => format!("form = {{ slots = {slots}, shards = {} }}", self.nodes),
         };
         // Tenants may reserve nine tenths of a shard, and do not divide evenly.
         let capacity = self.entries / u32::from(self.nodes) / 8 * 9 + 32_768;
@@ -53,8 +63,8 @@ impl Setup {
             "cluster = '{DEFAULT_CLUSTER}'\nname = '{name}'\nlisten = '127.0.0.1:0'\n\
              directory = {directory}\nstate-directory = {directory}\nend-with-stdin = true\n\
              table-capacity = {capacity}\nstore-threads = 1\ntiming = {TIMING}\n{records}\n\
-             start = {{ {start} }}\nport = {{ kind = 'shm', path = {port}, ring = {RING} }}\n{}",
-            Tenant::small(0).tables()
+             start = {{ {start} }}\nport = {{ {port} }}\n{}",
+            self.trunk.clone().unwrap_or_else(|| Tenant::small(0).tables())
         )
     }
 }
@@ -76,7 +86,8 @@ impl Drop for Process {
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) ready: ReadyNode,
-    pub(super) port: ShmPeer,
+    /// A node on a trunk has none.
+    pub(super) port: Option<ShmPeer>,
     process: Process,
 }
 
@@ -109,7 +120,8 @@ impl Node {
                 break ready;
             }
         };
-        Ok(Self { name, ready, port: ShmPeer::open(&ring).map_err(failed)?, process })
+        let port = setup.trunk.is_none().then(|| ShmPeer::open(&ring));
+        Ok(Self { name, ready, port: port.transpose().map_err(failed)?, process })
     }
 
     pub(super) fn pid(&self) -> u32 {

@@ -108,7 +108,7 @@ pub(super) fn of_many_tenants(plan: &Plan, findings: &mut Findings) -> Result<()
         "{} tenants against one; {flows} flows in both directions, in one random order",
         plan.tenants
     );
-    findings.compare("packets/s of many tenants", &comparison, "0.85", &note);
+    findings.compare("packets/s of many tenants", &comparison, "0.9", &note);
     Ok(())
 }
 

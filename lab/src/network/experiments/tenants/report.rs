@@ -74,6 +74,20 @@ impl Findings {
         self.table.row([name, &result, "", "", "", target].map(str::to_owned).into(), note);
     }
 
+    /// Adds a row with only the ratio by the clock.
+    pub(super) fn ratio(&mut self, name: &str, result: &str, ratio: f64, aim: &str, note: String) {
+        let cells = [name, result, &format!("{ratio:.2}"), "", "", aim];
+        self.table.row(cells.map(str::to_owned).into(), Some(note));
+    }
+
+    /// Adds a case that has a row of its own.
+    pub(super) fn verdict(&mut self, name: &str, failure: Option<String>) {
+        let result = if failure.is_some() { "failed" } else { "ok" };
+        self.figure(name, result.to_owned(), "", failure.clone());
+        self.json["verdicts"][name] = result.into();
+        self.case(name, failure);
+    }
+
     /// Adds to the JSON. The key is the name, with an underscore between its words.
     pub(super) fn detail(&mut self, name: &str, value: Value) {
         self.json[name.replace("/s", "").replace(' ', "_")] = value;

@@ -9,7 +9,7 @@ use crate::demo::nodes::readiness::missing_condition;
 use crate::demo::nodes::rundir::{self, RunDirectory};
 use crate::network::error::LabError;
 use nearstate_control::{ClusterClient, DEFAULT_CLUSTER, RequestError, Target};
-use nearstate_nf_node::port::shm::ShmEvent;
+use nearstate_nf_node::port::shm::{ShmEvent, ShmPeer};
 use nearstate_nf_node::service::TenantChange;
 use nearstate_placement::Side;
 use nearstate_sim::dice::Dice;
@@ -48,7 +48,7 @@ impl Member {
     /// Gives the sinks what has left the node. Returns the number of frames and drops.
     fn collect(&mut self, streams: &mut [Stream], sinks: &mut Sinks) -> usize {
         for taken in 0..TAKEN_MAX {
-            let (tag, dropped) = match self.node.port.pop() {
+            let (tag, dropped) = match self.node.port.as_mut().and_then(ShmPeer::pop) {
                 None => return taken,
                 Some(ShmEvent::Dropped { tag, reason }) => (tag, Some(reason)),
                 // A router's own frame has the tag of the packet that last used its buffer.
@@ -233,13 +233,14 @@ impl Testbed {
                     let packet = stream.next(&mut self.sinks);
                     let at = if nodes == 1 { 0 } else { self.dice.below(nodes) as usize };
                     let Member { node, under_way, .. } = &mut self.members[at];
-                    match node.port.push(packet.side, TAGS + index as u64, packet.frame()) {
+                    let port = node.port.as_mut().expect("streams need shared memory");
+                    match port.push(packet.side, TAGS + index as u64, packet.frame()) {
                         Ok(()) => under_way[index] += 1,
                         Err(_) => stream.under_way -= 1,
                     }
                 }
             }
-            self.members.iter_mut().for_each(|member| member.node.port.flush());
+            self.members.iter_mut().filter_map(|it| it.node.port.as_mut()).for_each(ShmPeer::flush);
             self.collect();
         }
     }
