@@ -74,21 +74,21 @@ const fn row(probe: &'static str, unit: Unit, recorded: u32) -> Row {
 }
 
 const ROWS: [Row; 15] = [
-    row("nat44", Unit::Packet, 379),
-    row("nat64", Unit::Packet, 627),
-    row("firewall", Unit::Packet, 362),
-    row("firewall6", Unit::Packet, 422),
-    row("lb", Unit::Packet, 379),
+    row("nat44", Unit::Packet, 377),
+    row("nat64", Unit::Packet, 625),
+    row("firewall", Unit::Packet, 360),
+    row("firewall6", Unit::Packet, 420),
+    row("lb", Unit::Packet, 377),
     row("limiter", Unit::Packet, 441),
-    row("interface", Unit::Packet, 377),
+    row("interface", Unit::Packet, 376),
     row("routed", Unit::Packet, 1_477),
-    row("tenant", Unit::Packet, 1_512),
-    row("tenants_500", Unit::Packet, 1_512),
+    row("tenant", Unit::Packet, 1_482),
+    row("tenants_500", Unit::Packet, 1_495),
     row("nat44", Unit::NewFlow, 5_991),
-    row("firewall", Unit::NewFlow, 4_594),
-    row("interface", Unit::NewFlow, 5_955),
-    row("counted", Unit::NewFlow, 6_870),
-    row("connection", Unit::Connection, 67_922),
+    row("firewall", Unit::NewFlow, 4_500),
+    row("interface", Unit::NewFlow, 5_823),
+    row("counted", Unit::NewFlow, 4_604),
+    row("connection", Unit::Connection, 67_157),
 ];
 
 /// Runs the probe that callgrind counts. The arguments are its name, its flows and its packets.

@@ -224,8 +224,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         out: &impl Output,
     ) -> (usize, Time) {
         let Taken { count, valid_until, passed } = match self.tenants.has_extension() {
-            false => self.take_cached::<false>(now, frames, from, out),
-            true => self.take_cached::<true>(now, frames, from, out),
+            false => self.take_cached::<false, false>(now, frames, from, out),
+            true if self.tenants.are_marked => {
+                self.take_cached::<true, true>(now, frames, from, out)
+            }
+            true => self.take_cached::<true, false>(now, frames, from, out),
         };
         if let Some(frame) = frames.get(count)
             && core::mem::replace(&mut self.lanes.lookups[from + count].line, NO_LINE) != NO_LINE
@@ -238,9 +241,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         (count, valid_until)
     }
 
-    /// Has two copies, so that the loop of built-in chains knows nothing of watchers.
+    /// Has three copies, so that a loop looks for watchers and for their tenant only if it must.
     #[inline(never)]
-    fn take_cached<const MAY_WATCH: bool>(
+    fn take_cached<const MAY_WATCH: bool, const ARE_MARKED: bool>(
         &mut self,
         now: Time,
         frames: &[Frame],
@@ -264,7 +267,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             // Watchers come first: entries must not count a packet that a watcher keeps from them.
             if MAY_WATCH
                 && cached.is_watched()
-                && let Some(extension) = &mut tenants.of_mut(frame).extension
+                && let tenant = if ARE_MARKED { tenants.of_mut(frame) } else { &mut tenants.first }
+                && let Some(extension) = &mut tenant.extension
                 && !(is_served(cached, addresses, lookup, frame)
                     && match cached.ticket() {
                         Some(ticket) => extension.pays(ticket, size, &mut passed),

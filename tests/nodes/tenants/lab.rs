@@ -50,6 +50,18 @@ fn each_measurement_of_tenants_gives_its_figures() {
 }
 
 #[test]
+fn tenants_in_the_kernel_path_stay_apart_through_changes_and_a_kill() {
+    if !nearstate_test_needs::root()
+        || !nearstate_test_needs::tcx()
+        || !nearstate_test_needs::programs(&["ip", "ethtool"])
+    {
+        return;
+    }
+    let report = report("tenants --parts kernel --rounds 1 --seconds 0.2");
+    assert_eq!(report["kernel_left_out"], Value::Null, "{report:#}");
+}
+
+#[test]
 fn options_that_the_experiment_cannot_follow_are_refused() {
     for (words, why) in [
         ("tenants --tenants 1", "--tenants"),
