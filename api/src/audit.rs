@@ -93,7 +93,8 @@ impl AuditEntry {
     /// Writes the entry to the log of this node, which outlasts the kept entries.
     pub(crate) fn log(&self) {
         let from = self.from.map(tracing::field::display);
-        let (actor, error) = (self.actor.as_deref(), self.error.as_deref());
+        let actor = self.actor.as_deref();
+        let error = self.error.as_deref();
         tracing::info!(target: "nearstate::audit", actor, from, error, "{}", self.words());
     }
 

@@ -115,8 +115,10 @@ mod tests {
 
     #[test]
     fn a_caller_that_never_pauses_gets_its_credit_and_then_its_share() {
-        let (began, page) = (Instant::now(), Duration::from_millis(10));
-        let (mut account, mut now) = (Account { full_at: began }, began);
+        let began = Instant::now();
+        let page = Duration::from_millis(10);
+        let mut account = Account { full_at: began };
+        let mut now = began;
         let mut pages_without_wait = 0;
         for _ in 0..1000 {
             pages_without_wait += u32::from(account.wait(now).is_zero());
@@ -130,7 +132,8 @@ mod tests {
 
     #[test]
     fn pages_become_short_before_the_credit_ends() {
-        let (pace, later) = (ScanPace::default(), Instant::now() + Duration::from_secs(3_600));
+        let pace = ScanPace::default();
+        let later = Instant::now() + Duration::from_secs(3_600);
         let shared = pace.account("greedy").unwrap();
         assert_eq!(pace.page_size("greedy", 1_000), 1_000);
         let mut account = shared.try_lock().unwrap();

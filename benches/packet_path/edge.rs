@@ -97,7 +97,9 @@ impl Path {
     /// Sends all packets once. Returns nanoseconds per packet.
     pub(crate) fn run(&mut self) -> f64 {
         let Self { path, traffic } = self;
-        let (began, mut burst, mut left) = (Instant::now(), Burst::new(), 0);
+        let began = Instant::now();
+        let mut burst = Burst::new();
+        let mut left = 0;
         for first in (0..traffic.len()).step_by(BURST_MAX) {
             burst.extend((first..traffic.len().min(first + BURST_MAX)).map(|number| {
                 let mut frame = path.pool.take().expect("there is a frame for each packet");

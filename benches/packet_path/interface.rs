@@ -79,7 +79,8 @@ fn known_flows_ns(
 ) -> Result<[f64; 2], Box<dyn Error>> {
     let directory = Rows::directory()?;
     let traffic = pair[0].packets(&shuffled(flows));
-    let (mut clusters, mut paths) = (Vec::new(), Vec::new());
+    let mut clusters = Vec::new();
+    let mut paths = Vec::new();
     for function in pair {
         let (chain, shape) = function.chain(flows, shape(directory.path().join(function.name)))?;
         let cluster = Cluster::start(&shape, 1)?;

@@ -126,11 +126,13 @@ impl Path {
         let shortcuts = shape.capacity as usize * 2;
         let settings = PipeSettings { client: 1, parked_max: PARKED_MAX, seed: 1, shortcuts };
         let pipe = Pipe::new(chain, baseline(&shape)?, settings);
-        let (router, pool) = (case.router()?, FramePool::new(PARKED_MAX));
+        let router = case.router()?;
+        let pool = FramePool::new(PARKED_MAX);
         let edge = Edge { router, pool, now: Time(0), left: Some(Vec::new()) };
         let mut path = Self { pipe, edge, traffic: Traffic::default() };
         for flow in shuffled(FLOWS) {
-            let (vlan, host) = (flow % VLANS, flow / VLANS / 50);
+            let vlan = flow % VLANS;
+            let host = flow / VLANS / 50;
             let from = Endpoint::v4(
                 [10, vlan as u8, 0, 1 + host as u8],
                 2000 + (flow / VLANS % 50) as u16,
@@ -158,7 +160,8 @@ impl Path {
     /// Sends all packets once. Returns nanoseconds per packet.
     fn run(&mut self) -> f64 {
         let Self { pipe, edge, traffic } = self;
-        let (began, mut burst) = (Instant::now(), Burst::new());
+        let began = Instant::now();
+        let mut burst = Burst::new();
         for first in (0..traffic.len()).step_by(BURST_MAX) {
             edge.now = edge.clock();
             for number in first..traffic.len().min(first + BURST_MAX) {

@@ -81,7 +81,8 @@ fn ns_per_flow(threads: usize, flows: u32, records: bool) -> Result<f64, Box<dyn
     let mut pipe = pipe.with_bell(bell).with_window(PARKED_MAX / 2);
     let traffic = NAT44.packets(&shuffled(flows));
     let recorder = records.then(|| {
-        let (store, chain) = (node.store.clone(), chain.clone());
+        let store = node.store.clone();
+        let chain = chain.clone();
         let config = NatRecordsConfig::new(directory.path().join("records"), 1);
         let (rounds, round) = std::sync::mpsc::channel();
         let on_round = move || rounds.send(()).unwrap_or(());

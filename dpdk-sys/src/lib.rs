@@ -159,7 +159,9 @@ impl Control {
         let device = self.0.upgrade()?;
         let lost = device.lost();
         let _only_call = device.lock();
-        let (mut is_up, mut mtu, mut index) = (false, 0, 0);
+        let mut is_up = false;
+        let mut mtu = 0;
+        let mut index = 0;
         // SAFETY: the device is open, and the output places are live.
         check(unsafe {
             nearstate_dpdk_state(device.number, &raw mut is_up, &raw mut mtu, &raw mut index)

@@ -58,7 +58,8 @@ impl LocalNode {
             hash_key: SEED.into(),
             pending_max: PARKED_MAX,
         })?;
-        let (parked_max, shortcuts) = (PARKED_MAX, CACHED_FLOWS);
+        let parked_max = PARKED_MAX;
+        let shortcuts = CACHED_FLOWS;
         let settings = PipeSettings { client: 1, parked_max, seed: SEED.into(), shortcuts };
         let pipe = Pipe::new(SteeredChain::new(Arc::new(chain), SEED), access, settings);
         let ends = Ends { now: Time(0).plus_ms(STEP_MS), free: Vec::new() };

@@ -117,7 +117,10 @@ impl Mark {
     pub(crate) const CLUSTER: TenantId = TenantId(0);
 
     pub(crate) const fn of(tenant: TenantId) -> Self {
-        let (is_on_own_wire, is_metered, is_answer, skips_chain) = (false, false, false, false);
+        let is_on_own_wire = false;
+        let is_metered = false;
+        let is_answer = false;
+        let skips_chain = false;
         Self { tenant, is_on_own_wire, is_metered, is_answer, skips_chain }
     }
 }

@@ -153,7 +153,8 @@ impl CounterName {
     /// Returns a counter of the firewall with this label, for tests.
     #[inline]
     pub fn sample(label: &str) -> Arc<Self> {
-        let (term, label) = (Term::new("hits", "Hits."), label.to_owned());
+        let term = Term::new("hits", "Hits.");
+        let label = label.to_owned();
         Arc::new(Self { function: "firewall", is_reason: false, term, label })
     }
 }

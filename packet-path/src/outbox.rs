@@ -45,7 +45,8 @@ impl Outbox {
 
     /// Queues an alert and wakes the writer. Returns `None` if the writer has left no room.
     pub fn offer(&self, alert: Alert) -> Option<Ticket> {
-        let (queue, writer) = (self.open(), self.writer.get());
+        let queue = self.open();
+        let writer = self.writer.get();
         if let Err(alert) = queue.push(alert) {
             self.overflows.fetch_add(1, Ordering::Relaxed);
             if writer.is_some() {
@@ -92,7 +93,8 @@ pub fn sample(id: u64, sid: u32) -> Alert {
     use nearstate_inspect::{Direction, Header, Packet, RuleInfo};
     let mut rule = RuleInfo::default();
     rule.sid = sid;
-    let (from, to) = (([10, 0, 0, 1], 4000).into(), ([192, 0, 2, 1], 53).into());
+    let from = ([10, 0, 0, 1], 4000).into();
+    let to = ([192, 0, 2, 1], 53).into();
     let packet = Packet::new(from, to, Header::default(), Direction::ToServer, &[]);
     Alert::new(id, 7, rule.into(), &packet)
 }
@@ -103,7 +105,8 @@ mod tests {
 
     #[test]
     fn tickets_wait_for_the_writer() {
-        let (outbox, bell) = (Outbox::default(), Doorbell::new().unwrap());
+        let outbox = Outbox::default();
+        let bell = Doorbell::new().unwrap();
         outbox.attach(bell.clone());
         let offer = |id| outbox.offer(sample(id, 1));
         let tickets: Vec<_> = (0..=ALERTS_MAX as u64).map(offer).collect();

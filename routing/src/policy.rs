@@ -203,7 +203,8 @@ impl FromStr for PrefixRule {
             [prefix, bounds @ ..] => (parse_prefix(prefix, FORMS)?, bounds),
             [] => return Err(unknown()),
         };
-        let (own, longest) = (prefix.prefix_len(), prefix.max_prefix_len());
+        let own = prefix.prefix_len();
+        let longest = prefix.max_prefix_len();
         let number = |word: &str| word.parse::<u8>().map_err(|_| unknown());
         let lengths = match bounds {
             [] => own..=own,
@@ -221,7 +222,8 @@ impl FromStr for PrefixRule {
 
 impl fmt::Display for PrefixRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (least, most) = (*self.lengths.start(), *self.lengths.end());
+        let least = *self.lengths.start();
+        let most = *self.lengths.end();
         f.write_str(if self.denies { "deny " } else { "" })?;
         match self.within {
             None => f.write_str(if most == 0 { "default" } else { "all" }),

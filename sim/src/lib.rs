@@ -96,7 +96,8 @@ pub fn simulate_with_followers(
     options: &Options,
     followers: Followers,
 ) -> std::io::Result<Outcome> {
-    let (regions, dice) = (tempfile::tempdir()?, dice::Dice::new(seed));
+    let regions = tempfile::tempdir()?;
+    let dice = dice::Dice::new(seed);
     Ok(cluster::Cluster::new(dice, regions.path(), options, None, Some(followers)).run())
 }
 
@@ -179,7 +180,8 @@ fn simulate_play(seed: u64, options: &Options, play: functions::Play) -> std::io
 /// # Errors
 /// As [`simulate`].
 pub fn simulate_edge(seed: u64, options: &Options) -> std::io::Result<Outcome> {
-    let (regions, options) = (tempfile::tempdir()?, cluster::options_for_functions(seed, options));
+    let regions = tempfile::tempdir()?;
+    let options = cluster::options_for_functions(seed, options);
     let mut cluster =
         cluster::Cluster::new(dice::Dice::new(seed), regions.path(), &options, None, None);
     cluster.edge = Some(cluster::EdgePlay::new(dice::Dice::new(!seed)));

@@ -94,7 +94,8 @@ fn function_names() -> PossibleValuesParser {
 impl SimArgs {
     /// Returns the scenario of a seed, if the user has asked for one.
     fn scenario(&self, seed: u64) -> Option<FunctionScenario> {
-        let (name, all) = (self.function.as_ref()?, FunctionScenario::all());
+        let name = self.function.as_ref()?;
+        let all = FunctionScenario::all();
         let in_turn = all[(seed % all.len() as u64) as usize];
         Some(all.iter().copied().find(|scenario| scenario.name() == name).unwrap_or(in_turn))
     }

@@ -131,7 +131,8 @@ impl Wiring {
         let owner = |slot: SlotId| self.owner(owners, slot);
         let parts = range.parts(self.chain.steering.slots());
         for alike in parts.chunk_by(|(_, one), (_, next)| owner(*one) == owner(*next)) {
-            let ((first, slot), (last, _)) = (&alike[0], &alike[alike.len() - 1]);
+            let (first, slot) = &alike[0];
+            let (last, _) = &alike[alike.len() - 1];
             let Some(port) = owner(*slot) else { continue };
             for (first, mask) in masks(*first.start()..=*last.end()) {
                 for (_, protocol) in &protocols {

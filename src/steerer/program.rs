@@ -145,7 +145,8 @@ impl Program {
     /// Creates the tables of the program.
     fn new(side: Side) -> Result<Self, SteerError> {
         let ebpf = Ebpf::load(xdp::OBJECT)?;
-        let (connected, hook) = (BTreeMap::new(), Hook::TrafficControl);
+        let connected = BTreeMap::new();
+        let hook = Hook::TrafficControl;
         let (settings, roles) = Default::default();
         Ok(Self { connected, ebpf, hook, side, settings, settings_half: 0, roles })
     }

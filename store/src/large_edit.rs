@@ -228,7 +228,8 @@ impl<'a> EditView<'a> {
         let holder = Address::from_octets(reader.array()?);
         let quota = LargeQuota::new(holder, reader.u64()?, reader.u64()?);
         let steps = reader;
-        let (mut count, mut written_bytes) = (0, 0);
+        let mut count = 0;
+        let mut written_bytes = 0;
         while !reader.0.is_empty() && count <= LargeEdit::STEPS_MAX {
             written_bytes += read_step(&mut reader)?.bytes.map_or(0, <[u8]>::len);
             count += 1;

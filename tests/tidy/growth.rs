@@ -21,7 +21,7 @@ const RELEASED_NAMES: &[&str] = &[
     "store/src/net/ways.rs",
 ];
 /// The statements of the form `let (a, b) = (x, y)` outside tests. The number may only fall.
-const TUPLE_STATEMENTS_MAX: usize = 648;
+const TUPLE_STATEMENTS_MAX: usize = 51;
 
 type Module = Vec<String>;
 

@@ -352,7 +352,8 @@ pub(crate) async fn issuing_login(
 /// # Errors
 /// If no node answers.
 pub async fn list_credentials(client: &ClusterClient) -> Result<Vec<Credential>, AccessError> {
-    let (records, now_ms) = (client.records().await?, now_ms());
+    let records = client.records().await?;
+    let now_ms = now_ms();
     let all = records.under::<Stored>(PREFIX).map(|(_, stored)| stored.credential);
     let (mut all, mut of_tenants): (Vec<_>, Vec<_>) =
         (all.collect(), shelves::all(&records).collect());
@@ -369,7 +370,8 @@ pub async fn list_credentials(client: &ClusterClient) -> Result<Vec<Credential>,
 
 /// Returns the valid credentials of one tenant.
 pub(crate) fn credentials_of(records: &Records, tenant: &Tenant) -> Vec<Credential> {
-    let (binding, now_ms) = (Binding::of(tenant), now_ms());
+    let binding = Binding::of(tenant);
+    let now_ms = now_ms();
     let own = shelves::all(records).filter(|it| it.binding == binding).map(|it| it.credential);
     own.filter(|credential| credential.expires_ms > now_ms).collect()
 }

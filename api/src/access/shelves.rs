@@ -98,7 +98,8 @@ pub(super) fn all(records: &Records) -> impl Iterator<Item = Shelved> {
     records.under::<Shelf>(PREFIX).flat_map(|(tenant, shelf)| {
         let binding = shelf.binding(tenant);
         shelf.items.into_iter().map(move |Item(name, kind, role, created_ms, expires_ms, hash)| {
-            let (name, tenant) = (format!("{tenant}/{name}"), Some(tenant.to_owned()));
+            let name = format!("{tenant}/{name}");
+            let tenant = Some(tenant.to_owned());
             let credential = Credential { name, kind, role, created_ms, expires_ms, tenant };
             Shelved { credential, hash, binding: binding.clone() }
         })
@@ -107,7 +108,8 @@ pub(super) fn all(records: &Records) -> impl Iterator<Item = Shelved> {
 
 /// Returns the change that adds a credential, and removes the tenant's expired ones.
 fn adding(records: &Records, to: &Binding, issued: &Issued) -> Result<RecordChange, AccessError> {
-    let (mut shelf, item) = (Shelf::of(records, to), Item::of(issued));
+    let mut shelf = Shelf::of(records, to);
+    let item = Item::of(issued);
     shelf.items.retain(|other| other.expires_ms() > issued.credential.created_ms);
     if shelf.items.iter().any(|other| other.name() == item.name()) {
         return Err(AccessError::Taken(issued.credential.name.clone()));
@@ -182,10 +184,12 @@ pub async fn forget_ended_tokens(client: &ClusterClient) -> Result<(), AccessErr
     if all(&records).next().is_none() {
         return Ok(());
     }
-    let (roster, now_ms) = (client.roster().await?, now_ms());
+    let roster = client.roster().await?;
+    let now_ms = now_ms();
     let mut changed = Vec::new();
     for (tenant, mut shelf) in records.under::<Shelf>(PREFIX) {
-        let (exists, before) = (shelf.binding(tenant).is_in(&roster), shelf.items.len());
+        let exists = shelf.binding(tenant).is_in(&roster);
+        let before = shelf.items.len();
         shelf.items.retain(|item| exists && item.expires_ms() > now_ms);
         if shelf.items.len() < before {
             changed.push((tenant, shelf));
@@ -233,7 +237,9 @@ mod tests {
 
     #[test]
     fn a_later_tenant_of_the_same_name_begins_with_an_empty_shelf() {
-        let (mut records, first, later) = (Records::default(), tenant(1, "a"), tenant(2, "a"));
+        let mut records = Records::default();
+        let first = tenant(1, "a");
+        let later = tenant(2, "a");
         add(&mut records, &first, "ci").unwrap();
         assert!(matches!(add(&mut records, &first, "ci"), Err(AccessError::Taken(_))));
         add(&mut records, &later, "web").unwrap();

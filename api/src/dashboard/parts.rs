@@ -227,7 +227,8 @@ pub(super) fn utc(at_ms: u64) -> String {
 
 /// The age of something, with its time for the pointer.
 pub(super) fn ago(at_ms: u64, now_ms: u64) -> Markup {
-    let (time, age_ms) = (utc(at_ms), now_ms.saturating_sub(at_ms));
+    let time = utc(at_ms);
+    let age_ms = now_ms.saturating_sub(at_ms);
     html! {
         time datetime=(time) title=(time) {
             @if age_ms < 1_000 { "just now" } @else { (duration(age_ms)) " ago" }

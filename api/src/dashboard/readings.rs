@@ -108,7 +108,8 @@ impl Readings {
     }
 
     async fn snapshot_or_stand_in(&self, client: &ClusterClient) -> Result<Arc<Snapshot>, Problem> {
-        let (client, last) = (client.clone(), self.snapshot.last());
+        let client = client.clone();
+        let last = self.snapshot.last();
         let ask = async move {
             let (status, load) = tokio::join!(client.status(), client.loads());
             let loads = load.map(|ClusterLoad { nodes, .. }| nodes).unwrap_or_default();
@@ -127,7 +128,8 @@ impl Readings {
     }
 
     pub(super) async fn pools(&self, client: &ClusterClient) -> Result<Arc<Pools>, Problem> {
-        let (client, last) = (client.clone(), self.pools.last());
+        let client = client.clone();
+        let last = self.pools.last();
         let ask = async move {
             let report = client.nat_pools(Duration::ZERO).await?;
             let mut blocks_held = last.map(|last| last.blocks_held.clone()).unwrap_or_default();

@@ -59,7 +59,8 @@ impl Trend {
         let Some((first, last)) = self.0.front().zip(self.0.back()) else {
             return Forecast::Unknown;
         };
-        let (room, growth) = (limit as f64 - last.value, last.value - first.value);
+        let room = limit as f64 - last.value;
+        let growth = last.value - first.value;
         match last.at_ms - first.at_ms {
             _ if room <= 0.0 => Forecast::Full,
             ..GROWTH_OVER_MS_MIN => Forecast::Unknown,

@@ -63,7 +63,8 @@ impl FromRequestParts<Api> for Viewer {
         let readings: Arc<Readings> =
             parts.extensions.get().cloned().expect("the router adds the readings");
         let query = parts.uri.query().unwrap_or_default().to_owned();
-        let (api, interval) = (api.clone(), readings.interval());
+        let api = api.clone();
+        let interval = readings.interval();
         Ok(Self { api, caller, client, scope, tenant, interval, readings, query })
     }
 }

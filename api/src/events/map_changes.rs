@@ -29,7 +29,8 @@ fn member_words(before: Option<MemberState>, member: &Member) -> Option<&'static
 
 fn owner_words(old: &Map, new: &Map, placement: &ShardPlacement) -> Option<String> {
     let name = |map: &Map, id| map.member(id).map_or_else(|| map.label(id), |it| it.name.clone());
-    let ((owner, _), shard) = (placement.owner?, placement.shard);
+    let (owner, _) = placement.owner?;
+    let shard = placement.shard;
     match old.shard(shard).and_then(|before| before.owner) {
         Some((before, _)) if before == owner => None,
         Some((before, _)) => {
@@ -53,7 +54,8 @@ mod tests {
             ports: Vec::new(),
             state: *state,
         };
-        let (shard, preferred) = (ShardId(0), NodeId(owner));
+        let shard = ShardId(0);
+        let preferred = NodeId(owner);
         let owner = Some((preferred, Term(owner)));
         Map {
             members: (1..).zip(states).map(member).collect(),

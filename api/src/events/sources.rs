@@ -69,7 +69,8 @@ pub(crate) async fn follow_audit_log(api: Api) {
     let mut known: Option<BTreeMap<String, Outcome>> = None;
     loop {
         let records = followed.borrow_and_update().records.clone();
-        let (mut reported, mut waits_ms) = (BTreeMap::new(), Vec::new());
+        let mut reported = BTreeMap::new();
+        let mut waits_ms = Vec::new();
         for (key, entry) in AuditEntry::all_in(&records) {
             if let wait_ms @ 1.. = entry.report_in_ms(now_ms()) {
                 waits_ms.push(wait_ms);

@@ -50,7 +50,9 @@ pub(super) async fn accept_all(
             api.limits().reached(Limit::Connections);
         }
         let Some(client) = room.enter(peer.ip().to_canonical(), Instant::now()) else { continue };
-        let (api, router, acceptor) = (api.clone(), router.clone(), acceptor.clone());
+        let api = api.clone();
+        let router = router.clone();
+        let acceptor = acceptor.clone();
         tokio::spawn(async move {
             tokio::select! {
                 limit = serve(stream, acceptor, router, &client) => {

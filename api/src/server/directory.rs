@@ -33,7 +33,8 @@ pub(super) async fn publish(api: Api, url: String) {
 }
 
 async fn store(client: &ClusterClient, name: &str, url: &str) -> Result<(), Problem> {
-    let (records, key) = (client.records().await?, format!("{PREFIX}{name}"));
+    let records = client.records().await?;
+    let key = format!("{PREFIX}{name}");
     if records.get::<String>(&key).as_deref() == Some(url) {
         return Ok(());
     }
@@ -54,7 +55,8 @@ async fn store(client: &ClusterClient, name: &str, url: &str) -> Result<(), Prob
 /// # Errors
 /// If no node answers.
 pub async fn server_url(client: &ClusterClient) -> Result<Option<String>, RequestError> {
-    let (map, records) = (client.map().await?, client.records().await?);
+    let map = client.map().await?;
+    let records = client.records().await?;
     let is_named = |member: &Member| {
         client.target().nodes.iter().any(|node| node.as_str() == member.address.to_string())
     };

@@ -136,7 +136,8 @@ impl Certificates {
 
     /// Gets the first certificate and each later one. Ends only if the server has no TLS.
     pub(super) async fn keep_current(self, api: Api) {
-        let (mut source, mut logged) = (None, None);
+        let mut source = None;
+        let mut logged = None;
         while api.options().config.tls != ApiTls::Off {
             let failure = self.renew(&api, &mut source).await.err().map(|it| it.to_string());
             if let Some(failure) = failure.as_ref().filter(|_| failure != logged) {

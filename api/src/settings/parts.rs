@@ -104,7 +104,8 @@ impl Editor {
 
     /// Replaces the rule at a position, or removes it.
     pub(crate) fn set_rule(&mut self, position: usize, rule: Option<&str>) -> Result<(), Problem> {
-        let (rules, at) = (self.rules()?, position.wrapping_sub(1));
+        let rules = self.rules()?;
+        let at = position.wrapping_sub(1);
         match rule {
             _ if at >= rules.len() => return Err(not_found("rule")),
             Some(rule) => drop(rules.replace(at, rule)),
@@ -293,7 +294,8 @@ fn insert(list: &mut Array, at: usize, value: Value) {
 
 /// Removes a value with its comments. Other comments stay with their elements.
 fn remove(list: &mut Array, at: usize) {
-    let (before, after) = (gap(list, at), gap(list, at + 1));
+    let before = gap(list, at);
+    let after = gap(list, at + 1);
     list.remove(at);
     match (before.find('\n'), after.find('\n')) {
         (Some(one), Some(other)) => set_gap(list, at, &[&before[..one], &after[other..]].concat()),

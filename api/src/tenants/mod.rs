@@ -78,8 +78,8 @@ pub(crate) struct TenantChangeReport {
 impl From<TenantOutcome> for TenantChangeReport {
     fn from(outcome: TenantOutcome) -> Self {
         let TenantOutcome { name, version, is_unchanged, effects, warnings, .. } = outcome;
-        let (free_entries, rollback_at_ms) =
-            (outcome.room.map(|it| it.entries), outcome.rollback_at_ms);
+        let free_entries = outcome.room.map(|it| it.entries);
+        let rollback_at_ms = outcome.rollback_at_ms;
         Self { name, version, is_unchanged, effects, warnings, free_entries, rollback_at_ms }
     }
 }
@@ -186,7 +186,8 @@ impl Api {
         preconditions: &Preconditions,
     ) -> Result<TenantChangeReport, Problem> {
         caller.require(Role::Operator)?;
-        let (name, present) = (&tenant.file.name, tenant.record.version.number);
+        let name = &tenant.file.name;
+        let present = tenant.record.version.number;
         if !preconditions.allow(|version| version == present) {
             return Err(Filed::Tenant(name).outdated(present));
         }
@@ -207,7 +208,8 @@ impl Api {
         deadline_ms: Option<u64>,
     ) -> Result<(), Problem> {
         caller.require(Role::Operator)?;
-        let (name, pending) = (&tenant.file.name, tenant.record.rollback.as_ref());
+        let name = &tenant.file.name;
+        let pending = tenant.record.rollback.as_ref();
         let Some(deadline_ms) = deadline_ms.or(pending.map(|it| it.deadline_ms)) else {
             let detail = "no change waits for its confirmation: it was confirmed or rolled back";
             return Err(Problem::new(ProblemKind::Conflict, detail));
@@ -242,7 +244,8 @@ impl Api {
         change.confirm_within_s = confirm_within_s;
         change.after = self.check_file(filed, &preconditions).await?;
         let colon = if note.is_empty() { "" } else { ": " };
-        let (action, after) = (format!("apply {whole}{colon}{note}"), change.after);
+        let action = format!("apply {whole}{colon}{note}");
+        let after = change.after;
         (change.document, change.files, change.note) = (document, files, note);
         (change.is_trial, change.by_tenant) = (dry_run, caller.tenant().map(str::to_owned));
         let applying = async {

@@ -177,7 +177,8 @@ impl PathsQuery {
         caller: &Caller,
         client: &ClusterClient,
     ) -> Result<Json<EdgeRoutes>, Problem> {
-        let (to, limit) = (parse_optional("to", self.to.as_deref())?, page_size(self.limit)?);
+        let to = parse_optional("to", self.to.as_deref())?;
+        let limit = page_size(self.limit)?;
         Ok(Json(caller.shown(api.paced(caller, client.edge_routes(to, limit)).await??)))
     }
 }

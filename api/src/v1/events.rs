@@ -91,7 +91,8 @@ async fn stream_events(
     caller: Caller,
     headers: HeaderMap,
 ) -> Result<Sse<impl Stream<Item = Result<sse::Event, Infallible>>>, Problem> {
-    let (_permit, changes) = (api.stream_permit()?, api.timeline().changes());
+    let _permit = api.stream_permit()?;
+    let changes = api.timeline().changes();
     let newest = *changes.borrow();
     let named = headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok());
     let known = named.map_or(newest, |id: u64| id.min(newest));

@@ -86,7 +86,8 @@ async fn add_decision(
     Object(new): Object<NewDecision>,
 ) -> Result<(StatusCode, Json<DecisionList>), Problem> {
     let admitted = caller.admit(&api, query.tenant.as_deref()).await?;
-    let (caller, tenant) = (&admitted.caller, admitted.name_or_default());
+    let caller = &admitted.caller;
+    let tenant = admitted.name_or_default();
     let action = match (new.action, new.flows_per_s, new.percent) {
         (NewAction::Block, None, None) => DecisionAction::Block,
         (NewAction::Limit, Some(flows_per_s), None) => DecisionAction::Limit { flows_per_s },
@@ -129,7 +130,8 @@ async fn remove_decisions(
     Query(RemovalQuery { subject, by, tenant }): Query<RemovalQuery>,
 ) -> Result<Json<DecisionList>, Problem> {
     let admitted = caller.admit(&api, tenant.as_deref()).await?;
-    let (tenant, subject) = (admitted.name_or_default(), parse("subject", &subject)?);
+    let tenant = admitted.name_or_default();
+    let subject = parse("subject", &subject)?;
     Ok(Json(api.remove_decisions(&admitted.caller, tenant, subject, by.as_deref()).await?))
 }
 

@@ -119,7 +119,9 @@ fn with_integers<T: DeserializeOwned>(text: &[u8]) -> Option<T> {
 
 /// Returns how deeply the arrays and objects of a JSON text are nested.
 fn nesting(text: &[u8]) -> usize {
-    let (mut depth, mut deepest, mut is_string) = (0_usize, 0, false);
+    let mut depth = 0_usize;
+    let mut deepest = 0;
+    let mut is_string = false;
     let mut bytes = text.iter();
     while let Some(byte) = bytes.next() {
         match byte {

@@ -144,6 +144,7 @@ async fn get_meter(
     caller: Caller,
     Query(query): Query<MeterQuery>,
 ) -> Result<Json<MeterReport>, Problem> {
-    let (host, limit) = (parse_optional("host", query.host.as_deref())?, page_size(query.limit)?);
+    let host = parse_optional("host", query.host.as_deref())?;
+    let limit = page_size(query.limit)?;
     Ok(Json(api.paced(&caller, api.client().meter()).await??.narrowed(host, limit)))
 }

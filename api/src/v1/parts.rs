@@ -210,7 +210,8 @@ async fn put_forward(
     options: ChangeOptions,
     Object(target): Object<ForwardTarget>,
 ) -> Changed {
-    let (name, inside) = (path.name()?, parse("inside", &target.inside)?);
+    let name = path.name()?;
+    let inside = parse("inside", &target.inside)?;
     check_single_port(&path.external, &target.inside)
         .map_err(|why| Problem::new(ProblemKind::Refused, why))?;
     let action = format!("forward {name} to {inside}");

@@ -42,7 +42,8 @@ async fn list_routes(
     caller: Caller,
     Query(query): Query<RoutesQuery>,
 ) -> Result<Json<RoutesReport>, Problem> {
-    let (to, limit) = (parse_optional("to", query.to.as_deref())?, page_size(query.limit)?);
+    let to = parse_optional("to", query.to.as_deref())?;
+    let limit = page_size(query.limit)?;
     Ok(Json(api.paced(&caller, api.client().routes(query.node.as_deref(), to, limit)).await??))
 }
 

@@ -122,7 +122,8 @@ async fn list_audit_entries(
     _: Operator,
     Query(query): Query<AuditQuery>,
 ) -> Result<Json<AuditPage>, Problem> {
-    let (records, limit) = (api.client().records().await?, page_size(query.limit)?);
+    let records = api.client().records().await?;
+    let limit = page_size(query.limit)?;
     let is_older = |key: &str| query.cursor.as_deref().is_none_or(|cursor| key < cursor);
     let mut older: Vec<_> = AuditEntry::all_in(&records).filter(|(key, _)| is_older(key)).collect();
     let page = older.split_off(older.len().saturating_sub(limit));

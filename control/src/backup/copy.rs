@@ -112,7 +112,8 @@ impl ClusterClient {
         on_progress: &mut (dyn FnMut(BackupProgress) + Send),
     ) -> Result<BackupReport, BackupError> {
         let shards = flow_shards(&self.map_without_moves().await?);
-        let (began, waiting) = (SystemTime::now(), self.begin_waiting());
+        let began = SystemTime::now();
+        let waiting = self.begin_waiting();
         let plan = self.address_plan().await;
         let writer = blocking(|| BackupWriter::begin(to)).await.map_err(BackupError::Write)?;
         let mut backup = Unfinished { writer, slots: Vec::new() };
@@ -140,7 +141,8 @@ impl ClusterClient {
 
     /// Waits for the end of all moves. A slot that moves could be in two copies, or in none.
     async fn map_without_moves(&self) -> Result<Map, BackupError> {
-        let (waiting, mut map) = (self.begin_waiting(), self.map().await?);
+        let waiting = self.begin_waiting();
+        let mut map = self.map().await?;
         while !map.moves.is_empty() {
             if waiting.elapsed() > MOVES_TIMEOUT {
                 return Err(BackupError::SlotsMove);

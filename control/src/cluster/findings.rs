@@ -250,7 +250,8 @@ impl MemberStatus {
     }
 
     fn findings(&self) -> Vec<Finding> {
-        let (node, subject) = (self.member.label(), Subject::Node(self.member.id));
+        let node = self.member.label();
+        let subject = Subject::Node(self.member.id);
         let faults = self.faults();
         if let Some(Err(error)) = &self.answer {
             let advice = format!("Start it again if it has ended, or end it if it hangs. {error}.");

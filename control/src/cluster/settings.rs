@@ -424,7 +424,8 @@ impl ClusterClient {
 
     /// Returns the settings of a cluster that has at least one version.
     pub(super) async fn kept_settings(&self) -> Result<Arc<Settings>, SettingsError> {
-        let (cache, lineage) = (self.settings_cache.as_ref(), self.known_lineage());
+        let cache = self.settings_cache.as_ref();
+        let lineage = self.known_lineage();
         let known = cache.and_then(|cache| cache.get(lineage));
         let mark = known.as_ref().map_or((0, 0), |known| known.mark());
         let settings = self.settings_after(mark).await?.map(Arc::new);
@@ -547,7 +548,8 @@ mod tests {
     #[test]
     fn a_failure_after_the_change_is_a_warning_only_on_request() {
         let late = || Err::<InForce, _>(SettingsError::NotInForce { version: 2, nodes: vec![] });
-        let (mut options, mut warnings) = (ApplyOptions::default(), Vec::new());
+        let mut options = ApplyOptions::default();
+        let mut warnings = Vec::new();
         assert!(options.tolerate(late(), &mut warnings).is_err() && warnings.is_empty());
         options.warn_once_accepted = true;
         assert_eq!(options.tolerate(late(), &mut warnings).unwrap(), InForce::default());

@@ -33,12 +33,14 @@ impl WayShares {
         let reads = [owner_reads, replica_reads, one_sided_reads, asked_reads].map(|it| it as f64);
         let all_reads: f64 = reads.iter().sum();
         let processed = if all_reads > 0.0 { counts.processed.max(1) as f64 } else { 0.0 };
-        let (detoured, forwarded) = (counts.detoured as f64, counts.forwarded as f64);
+        let detoured = counts.detoured as f64;
+        let forwarded = counts.forwarded as f64;
         let all = processed + detoured + forwarded;
         (all > 0.0).then(|| {
             let share = |reads| reads / all_reads.max(1.0) * (processed / all);
             let [owner, replica, one_sided, asked] = reads.map(share);
-            let (detoured, forwarded) = (detoured / all, forwarded / all);
+            let detoured = detoured / all;
+            let forwarded = forwarded / all;
             Self { owner, replica, detoured, one_sided, asked, forwarded }
         })
     }

@@ -118,7 +118,8 @@ impl ClusterClient {
     /// # Errors
     /// If no node answers.
     pub async fn edge_sessions(&self) -> Result<EdgeSessions, RequestError> {
-        let (map, mut report) = (self.map().await?, EdgeSessions::default());
+        let map = self.map().await?;
+        let mut report = EdgeSessions::default();
         let live = map.members.iter().filter(|it| it.state.is_live());
         // The map names a new speaker only after its election, so the others come next.
         let (named, others): (Vec<_>, Vec<_>) = live.partition(|it| speaker_in(&map) == Some(it));
@@ -144,7 +145,8 @@ impl ClusterClient {
     /// # Errors
     /// If no node answers.
     pub async fn edge_tables(&self, only: Option<&str>) -> Result<EdgeTables, RequestError> {
-        let (mut members, mut report) = (self.map().await?.members, EdgeTables::default());
+        let mut members = self.map().await?.members;
+        let mut report = EdgeTables::default();
         members.retain(|it| it.state.is_live() && only.is_none_or(|name| name == it.name));
         let question = |table, skip| EdgeQuestion::Tables { table, skip };
         let asked: Vec<_> = members.iter().map(|it| self.edge_list(it, question)).collect();
@@ -208,7 +210,8 @@ fn halves_of(to: Option<Destination>) -> Option<[Prefix; 2]> {
     let (addresses, length): ([IpAddr; 2], _) = match to {
         None => ([[0; 4].into(), [0_u8; 16].into()], 0),
         Some(Destination::Within(whole)) => {
-            let (first, at) = (whole.address(), u32::from(whole.length()));
+            let first = whole.address();
+            let at = u32::from(whole.length());
             let middle = match first {
                 IpAddr::V4(it) => {
                     (it.to_bits() | (1_u32 << 31).checked_shr(at)?).to_be_bytes().into()

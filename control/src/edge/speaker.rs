@@ -45,10 +45,12 @@ impl ClusterClient {
     /// # Errors
     /// If the node ends, another one is chosen, a majority is lost, or no node answers.
     pub async fn wait_for_speaker(&self, node: &str) -> Result<(), PlacementError> {
-        let (mut waiting, mut was_chosen) = (self.begin_waiting(), false);
+        let mut waiting = self.begin_waiting();
+        let mut was_chosen = false;
         let question = EdgeQuestion::Tables { table: None, skip: 0 };
         loop {
-            let (map, preferences) = (self.map().await?, self.preferences().await?);
+            let map = self.map().await?;
+            let preferences = self.preferences().await?;
             check_fitness(&map, &preferences, node)?;
             if let Some(member) = speaker_in(&map).filter(|member| member.name == node) {
                 let answer = self.ask_edge(member, question.clone()).await;

@@ -311,7 +311,9 @@ impl ClusterClient {
         owner: SocketAddr,
         query: &Query<'_>,
     ) -> Option<ShardKeys> {
-        let (mut keys, mut companions, mut behind) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut keys = Vec::new();
+        let mut companions = Vec::new();
+        let mut behind = BTreeSet::new();
         let by_rules =
             matches!(query.selection, FlowSelection::Denied(_) | FlowSelection::Refused(_));
         let select = |held: &HeldEntry| {

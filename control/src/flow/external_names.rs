@@ -25,7 +25,8 @@ impl ExternalNames {
     /// Returns the keys that a firewall's flow would have outside. A flow of one of several
     /// forwards to an endpoint has none, because it has entries with its external endpoint.
     pub(super) fn outside(&self, key: &Key) -> impl Iterator<Item = Key> {
-        let (protocol, (first, second)) = (key.protocol(), key.ends());
+        let protocol = key.protocol();
+        let (first, second) = key.ends();
         let is_flow = KeyKind::of(key) == Some(KeyKind::Firewall);
         let ends = [(first, second), (second, first)].into_iter();
         let single = ends.filter(move |(end, _)| is_flow && !self.0.is_shared(protocol, end));

@@ -86,7 +86,8 @@ impl ClusterClient {
         if filter.matches_nothing() {
             return Ok(page);
         }
-        let (map, limit) = (self.map().await?, limit.clamp(1, LIST_MAX));
+        let map = self.map().await?;
+        let limit = limit.clamp(1, LIST_MAX);
         let question = LiveQuestion::FunctionCounts { filter: filter.clone(), after, limit };
         let members: Vec<_> = map.members.iter().filter(|it| it.state.is_live()).collect();
         let asked: Vec<_> = members.iter().map(|it| self.ask_live(it, &question)).collect();

@@ -54,7 +54,8 @@ pub struct RecentDrop {
 impl RecentDrop {
     fn new(member: &Member, answered_ms: u64, record: DropRecord) -> Self {
         let DropRecord { ago_ms, inside, protocol, source, destination, reason, .. } = record;
-        let (node, at_ms) = (member.name.clone(), answered_ms.saturating_sub(ago_ms));
+        let node = member.name.clone();
+        let at_ms = answered_ms.saturating_sub(ago_ms);
         Self { node, at_ms, ago_ms, side: side_name(inside), protocol, source, destination, reason }
     }
 

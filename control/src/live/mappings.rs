@@ -40,7 +40,8 @@ impl ClusterClient {
         mut cursor: FlowCursor,
         limit: usize,
     ) -> Result<MappingPage, RequestError> {
-        let (mut owners, limit) = (self.owners().await?, limit.max(1));
+        let mut owners = self.owners().await?;
+        let limit = limit.max(1);
         let deadline = Instant::now() + SCAN_TIME;
         let mut page = MappingPage::default();
         while owners.map().shard(cursor.shard).is_some() {
@@ -48,7 +49,8 @@ impl ClusterClient {
                 page.next = Some(cursor);
                 break;
             }
-            let (shard, room) = (cursor.shard, (limit - page.mappings.len()).min(LIST_MAX));
+            let shard = cursor.shard;
+            let room = (limit - page.mappings.len()).min(LIST_MAX);
             if !self.has_flows_in(owners.map(), shard) {
                 cursor = FlowCursor::after(shard);
                 continue;
@@ -75,7 +77,8 @@ impl ClusterClient {
         FlowCursor { shard, cell: from }: FlowCursor,
         entries: usize,
     ) -> Option<ScanPiece> {
-        let (owner, count) = (&owner, entries as u32);
+        let owner = &owner;
+        let count = entries as u32;
         let question = LiveQuestion::Mappings { filter, shard: shard.0, from, limit: entries };
         let paced = PacedScan(self.about_tenant(question));
         let reply = match self.send(To::member(owner), &paced).await {

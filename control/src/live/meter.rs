@@ -150,7 +150,8 @@ impl ClusterClient {
     #[doc(hidden)]
     pub async fn read_meter(&self) -> Result<ReadCounts<'_>, RequestError> {
         let mut owners = self.owners().await?;
-        let (mut by_shard, mut no_answer) = (BTreeMap::new(), Vec::new());
+        let mut by_shard = BTreeMap::new();
+        let mut no_answer = Vec::new();
         for OwnedShard { shard, .. } in flow_shards(owners.map()) {
             match owners.ask(shard, |owner| self.readings_at(owner, shard)).await {
                 Some(readings) => drop(by_shard.insert(shard, readings)),
@@ -162,7 +163,8 @@ impl ClusterClient {
     }
 
     async fn readings_at(&self, owner: Member, shard: ShardId) -> Option<Readings> {
-        let (mut readings, mut next) = (Readings::new(), Some(0));
+        let mut readings = Readings::new();
+        let mut next = Some(0);
         while let Some(from) = next {
             let question = LiveQuestion::Meter { shard: shard.0, from };
             let question = PacedScan(self.about_tenant(question));

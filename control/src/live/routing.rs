@@ -159,7 +159,8 @@ impl ClusterClient {
         members.retain(|it| it.state.is_live() && only.is_none_or(|name| name == it.name));
         let asked: Vec<_> = members.iter().map(|it| self.send(To::member(it), &question)).collect();
         let replies = join_all(asked).await;
-        let (mut states, mut nodes) = (Vec::new(), AskedNodes::default());
+        let mut states = Vec::new();
+        let mut nodes = AskedNodes::default();
         for (member, reply) in members.iter().zip(replies) {
             let name = member.name.clone();
             match reply.map(|reply| reply.answer) {

@@ -126,7 +126,8 @@ impl TopWatch {
 
     async fn step(&mut self, limit: usize) -> Result<TopReport, RequestError> {
         let map = self.client.map().await?;
-        let (client, filter) = (&self.client, &self.filter);
+        let client = &self.client;
+        let filter = &self.filter;
         for flow_shard in flow_shards(&map) {
             self.shards.entry(flow_shard.shard).or_default();
         }
@@ -150,7 +151,8 @@ impl TopWatch {
     fn report(&self, limit: usize) -> TopReport {
         let mut report = TopReport::default();
         let mut all = Largest::default();
-        let (mut entries, mut left) = (0.0, 0.0);
+        let mut entries = 0.0;
+        let mut left = 0.0;
         for (shard, top) in &self.shards {
             match top.gap {
                 Some(Gap::NoAnswer) => report.no_answer.push(*shard),

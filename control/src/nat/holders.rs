@@ -189,7 +189,8 @@ impl ClusterClient {
         let map = self.map().await?;
         let members = map.members.iter().filter(|member| member.state.is_live());
         let asked = members.map(async |it| (&it.name, self.send(To::member(it), &query.0).await));
-        let (mut testimonies, mut notes) = (Vec::new(), Vec::new());
+        let mut testimonies = Vec::new();
+        let mut notes = Vec::new();
         for (name, reply) in join_all(asked).await {
             match reply {
                 Ok(reply) => {

@@ -129,7 +129,8 @@ impl ClusterClient {
         filter: MappingFilter,
     ) -> Result<MappingPages, RequestError> {
         let shards = flow_shards(&self.map().await?).into_iter();
-        let (client, tenant) = (self.clone(), self.tenant_id().await);
+        let client = self.clone();
+        let tenant = self.tenant_id().await;
         Ok(MappingPages { client, filter, tenant, shards, current: None, silent: Vec::new() })
     }
 

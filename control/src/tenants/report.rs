@@ -100,7 +100,8 @@ impl TenantReport {
     fn of(tenant: &Tenant) -> Self {
         let Tenant { record, file, .. } = tenant;
         let Quota { ports, packets_per_s, new_flows_per_s, .. } = file.quota;
-        let (entries, stream_bytes) = (tenant.entries(), record.grant.stream_bytes);
+        let entries = tenant.entries();
+        let stream_bytes = record.grant.stream_bytes;
         let router = file.router();
         let sides = [&router.inside, &router.outside].into_iter().chain(&router.attachments);
         let closing = record.rows.iter().filter(|row| row.is_closing);

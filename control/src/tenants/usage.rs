@@ -127,7 +127,8 @@ pub struct UsageSheet {
 impl UsageSheet {
     fn of(pages: &Pages, query: &UsageQuery) -> Self {
         let hour_of = |ms: u64| ms.div_ceil(HOUR_S * 1000) * HOUR_S;
-        let (from_s, until_s) = (hour_of(query.from_ms), hour_of(query.until_ms));
+        let from_s = hour_of(query.from_ms);
+        let until_s = hour_of(query.until_ms);
         let step_s = match query.step {
             UsageStep::Period => until_s.saturating_sub(from_s).max(1),
             UsageStep::Day => 24 * HOUR_S,

@@ -205,9 +205,11 @@ impl Searched {
         }
         let shift = self.range.start.wrapping_sub(window.offset) as i32;
         for hit in &self.hits {
-            let (first_end, last_end) = (hit.first_end + shift, hit.last_end + shift);
+            let first_end = hit.first_end + shift;
+            let last_end = hit.last_end + shift;
             if last_end > 0 && first_end <= length as i32 {
-                let (first_end, last_end) = (first_end.max(0), last_end.min(length as i32));
+                let first_end = first_end.max(0);
+                let last_end = last_end.min(length as i32);
                 hits.add(Hit { literal: hit.literal, first_end, last_end });
             }
         }

@@ -39,7 +39,8 @@ impl Searcher {
             slot.cache.reset(automaton);
         }
         let cache = &mut slot.cache;
-        let (clears, total_bytes) = (cache.clear_count(), cache.search_total_len());
+        let clears = cache.clear_count();
+        let total_bytes = cache.search_total_len();
         // The automaton has no byte at which it quits, and never gives up.
         let found = automaton.try_search_fwd(cache, input).ok().flatten();
         // A cache that is cleared loses its count.

@@ -61,7 +61,8 @@ impl Part {
         let most = SPARE_KEYS_MAX + if is_port { 0 } else { set.spans().len() };
         let mut keys = Vec::new();
         for span in set.spans() {
-            let (first, last) = (self.key(span.first), self.key(span.last));
+            let first = self.key(span.first);
+            let last = self.key(span.last);
             let hides_ipv4 = !is_port && first == 0;
             if hides_ipv4 || last.checked_sub(first)? >= (most - keys.len()) as u64 {
                 return None;

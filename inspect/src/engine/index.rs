@@ -48,7 +48,9 @@ struct Entry<'a> {
 impl Table {
     /// The entries are sorted by their patterns, and have one buffer.
     fn new(entries: &[Entry<'_>]) -> Self {
-        let (mut literals, mut starts, mut end) = (Vec::new(), vec![0], 0);
+        let mut literals = Vec::new();
+        let mut starts = vec![0];
+        let mut end = 0;
         for equal in entries.chunk_by(|one, other| one.pattern == other.pattern) {
             let Pattern { bytes, is_caseless, .. } = equal[0].pattern;
             literals.push(Literal { bytes, is_caseless });
@@ -112,7 +114,8 @@ impl Index {
         let chooser = Chooser::new(&set.rules);
         let patterns: Vec<_> = set.rules.iter().map(|rule| chooser.choose(rule)).collect();
         let shelf = |stage: Stage, direction| {
-            let (mut entries, mut others) = (Vec::new(), Vec::new());
+            let mut entries = Vec::new();
+            let mut others = Vec::new();
             for (index, (rule, pattern)) in set.rules.iter().zip(&patterns).enumerate() {
                 if stage.has(rule) && rule.gate.traits & direction_trait(direction) != 0 {
                     let member = Member::new(index, rule);

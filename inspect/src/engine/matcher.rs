@@ -121,9 +121,11 @@ fn may_be_new(section: &Section, bytes: &[u8], fresh: &Range<usize>) -> bool {
 
 /// Returns the start of the first occurrence.
 fn position(content: &Content, bytes: &[u8]) -> Option<usize> {
-    let (pattern, rare_index) = (&*content.bytes, usize::from(content.rare_index));
+    let pattern = &*content.bytes;
+    let rare_index = usize::from(content.rare_index);
     let starts = (bytes.len() + 1).checked_sub(pattern.len())?;
-    let (rare, searched) = (pattern[rare_index], bytes.get(rare_index..rare_index + starts)?);
+    let rare = pattern[rare_index];
+    let searched = bytes.get(rare_index..rare_index + starts)?;
     let at = |start: usize| &bytes[start..start + pattern.len()];
     if content.is_caseless {
         memchr::memchr2_iter(rare.to_ascii_lowercase(), rare.to_ascii_uppercase(), searched)
@@ -164,7 +166,8 @@ impl<'a> Run<'a> {
         expressions: &'a [Expression],
         section: &'a Section,
     ) -> Self {
-        let (text, variables) = (Text::whole(&[]), [0; VARIABLES_MAX]);
+        let text = Text::whole(&[]);
+        let variables = [0; VARIABLES_MAX];
         Self {
             searcher,
             limits,

@@ -122,7 +122,8 @@ impl Inspection<'_> {
 
     fn search_buffer(&mut self, table: &Table, message: &mut Message<'_>) {
         let Some(buffer) = table.buffer.filter(|&buffer| has(message, buffer)) else { return };
-        let (candidates, view) = (&mut self.work.candidates, &self.view);
+        let candidates = &mut self.work.candidates;
+        let view = &self.view;
         let direction = view.packet.direction;
         let source = view.arrival.map(|arrival| Source {
             cache_id: arrival.cache_id,
@@ -176,7 +177,8 @@ impl Inspection<'_> {
         }
         let matches_head = buffers().filter(|(it, _)| !it.is_body()).all(|(section, buffer)| {
             message.prepare(buffer);
-            let (matcher, expressions) = (&mut self.work.matcher, &self.engine.set.expressions);
+            let matcher = &mut self.work.matcher;
+            let expressions = &self.engine.set.expressions;
             instances(message, buffer)
                 .any(|it| matcher.find(expressions, section, Text::whole(it)).is_some())
         });
@@ -197,7 +199,8 @@ impl Inspection<'_> {
             return false;
         }
         let text = Text { bytes, missing_bytes: piece.offset, has_end: piece.is_complete };
-        let (matcher, expressions) = (&mut self.work.matcher, &self.engine.set.expressions);
+        let matcher = &mut self.work.matcher;
+        let expressions = &self.engine.set.expressions;
         let may_be_unseen = is_waiting(piece.seen_bytes)
             || (piece.is_review() && section.plain_content().is_none());
         if !is_only || !section.transforms.is_empty() || may_be_unseen {

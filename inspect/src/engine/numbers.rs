@@ -40,7 +40,8 @@ fn digits(bytes: &[u8], radix: u32) -> Option<Number> {
         (_, 0) => (text, 10),
         _ => (text, radix),
     };
-    let (mut value, mut count) = (0_u64, 0);
+    let mut value = 0_u64;
+    let mut count = 0;
     for digit in text.iter().map_while(|&byte| char::from(byte).to_digit(radix)) {
         value = value.checked_mul(radix.into())?.checked_add(digit.into())?;
         count += 1;

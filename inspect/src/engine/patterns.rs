@@ -67,7 +67,8 @@ impl<'a> Chooser<'a> {
 
 /// Returns the best part of a content that is in the buffer before its transforms.
 fn pattern_of<'a>(section: &Section, content: &'a Content) -> Option<Pattern<'a>> {
-    let (mut bytes, mut is_caseless) = (&*content.bytes, content.is_caseless);
+    let mut bytes = &*content.bytes;
+    let mut is_caseless = content.is_caseless;
     for transform in &section.transforms {
         match transform {
             Transform::DotPrefix => bytes = bytes.strip_prefix(b".").unwrap_or(bytes),

@@ -103,7 +103,9 @@ impl Inspection<'_> {
     }
 
     fn try_round(&mut self, round: Round, window: Option<&Window<'_>>) {
-        let (engine, view, candidates) = (self.engine, &self.view, &mut self.work.candidates);
+        let engine = self.engine;
+        let view = &self.view;
+        let candidates = &mut self.work.candidates;
         let stage = if view.traits & traits::TCP != 0 { Stage::Tcp } else { Stage::OtherPacket };
         let shelf = engine.index.shelf(stage, view);
         candidates.begin(&shelf.groups, view, &engine.set.rules);
@@ -177,7 +179,8 @@ impl Inspection<'_> {
     /// Returns the end of a new match in the window.
     fn end_in_stream(&mut self, section: &Section, window: &Window<'_>) -> Option<usize> {
         let Window { bytes, fresh, offset } = window;
-        let (matcher, expressions) = (&mut self.work.matcher, &self.engine.set.expressions);
+        let matcher = &mut self.work.matcher;
+        let expressions = &self.engine.set.expressions;
         let mut find = |part: Range<usize>| {
             let before = &bytes[part.start..fresh.start.max(part.start)];
             let texts = [before, &bytes[part.clone()]].map(Text::whole);

@@ -30,7 +30,8 @@ pub(super) fn apply(transforms: &[Transform], bytes: &[u8], text: &mut Vec<u8>) 
 }
 
 fn decode_url(text: &mut Vec<u8>) {
-    let (mut read, mut written) = (0, 0);
+    let mut read = 0;
+    let mut written = 0;
     while let Some(&byte) = text.get(read) {
         let digit = |at: usize| char::from(*text.get(read + at)?).to_digit(16);
         let (byte, length) = match (byte, digit(1), digit(2)) {

@@ -38,7 +38,8 @@ impl Options {
         };
         let mut expression = String::new();
         for run in text.chunk_by(|left, right| class(left) == class(right)).take(4) {
-            let (least, most) = (run.len().div_ceil(2), run.len() + 4);
+            let least = run.len().div_ceil(2);
+            let most = run.len() + 4;
             _ = write!(expression, "{}{{{least},{most}}}", class(&run[0]));
         }
         self.add(format_args!("pcre:\"/^{expression}/Ri\""));

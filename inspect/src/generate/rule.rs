@@ -245,7 +245,8 @@ impl<'a> Draft<'a> {
     fn write_sequel(&self, options: &mut Options, dice: &mut Dice) {
         let mut rest = &self.excerpt[self.main.end..];
         for _ in 0..dice.weighted(&[(30, 0), (35, 1), (20, 2), (15, 4)]) {
-            let (gap, len) = (dice.within(0..=8), dice.within(2..=14));
+            let gap = dice.within(0..=8);
+            let len = dice.within(2..=14);
             let Some(piece) = rest.get(gap..gap + len) else { break };
             options.content(piece);
             options.add("distance:0");

@@ -49,7 +49,8 @@ impl Dictionary {
     pub(super) fn add_group(&mut self, patterns: &[Literal<'_>], members: &mut [u32]) -> u32 {
         let pattern = |index: &u32| patterns[*index as usize];
         members.sort_unstable_by(|left, right| {
-            let (left, right) = (pattern(left), pattern(right));
+            let left = pattern(left);
+            let right = pattern(right);
             order(left.bytes, right.bytes).then_with(|| exact(left).cmp(&exact(right)))
         });
         let mut suffix = NONE;
@@ -105,7 +106,8 @@ impl Dictionary {
     ) {
         // All matching words are suffixes of the last word that does not sort behind the haystack.
         let mut last = NONE;
-        let (mut common_below, mut common_above) = (0, 0);
+        let mut common_below = 0;
+        let mut common_above = 0;
         while !group.is_empty() {
             let middle = group.start.midpoint(group.end);
             let word = &self.words[middle as usize];

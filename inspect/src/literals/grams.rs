@@ -20,7 +20,8 @@ const ENTRIES_PER_PATTERN: usize = 2;
 
 /// The vetoes before a haystack: no pattern ends before its own length.
 pub(super) const FIRST_CARRY: u64 = {
-    let (mut carry, mut bit) = (0, 0);
+    let mut carry = 0;
+    let mut bit = 0;
     while bit < 64 {
         let is_too_long = Class::FIRST_LONG.plus(bit % 8).bytes_min() > bit as usize / 8 + 1;
         carry |= (is_too_long as u64) << bit;

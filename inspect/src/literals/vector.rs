@@ -71,7 +71,8 @@ fn mark_grams(entries: &[u64], block: &Block<'_>, carry: u64, marks: &mut Marks)
             // SAFETY: an index has at most as many bits left as the logarithm of the length.
             unsafe { *entries.get_unchecked(rows[at % 4][at / 4] as usize) as i64 }
         };
-        let (mut own, mut late) = (_mm256_setzero_si256(), _mm256_setzero_si256());
+        let mut own = _mm256_setzero_si256();
+        let mut late = _mm256_setzero_si256();
         for at in 0..8 {
             let vetoes =
                 _mm256_setr_epi64x(entry(at), entry(at + 8), entry(at + 16), entry(at + 24));

@@ -48,7 +48,8 @@ pub(super) fn probe_stream(bytes: &[u8]) -> Answer {
 
 /// Reads the name at `at` with dots between its labels, and returns its end.
 fn read_name(message: &[u8], mut at: usize, name: &mut Name) -> Option<usize> {
-    let (mut end, mut pointers) = (None, 0);
+    let mut end = None;
+    let mut pointers = 0;
     while !name.is_full() || end.is_none() {
         match usize::from(*message.get(at)?) {
             0 => break,

@@ -99,7 +99,8 @@ impl ProtocolState {
         visit: &mut dyn FnMut(&mut Message<'_>),
     ) {
         scratch.limits = Limits::default();
-        let (direction, ordered) = (packet.direction, &arrival.ordered);
+        let direction = packet.direction;
+        let ordered = &arrival.ordered;
         let side = &mut self.sides[direction as usize];
         let is_idle = ordered.is_empty() && !arrival.is_last;
         if is_idle || side.parser == Parser::Off || ordered.end < side.cursor.at {

@@ -134,7 +134,8 @@ fn show_hello(cursor: &Cursor, context: &mut Context<'_>) {
         }
         let buffer = Buffer::TlsSni;
         let present = if names.is_empty() { 0 } else { bit(buffer) };
-        let (offset, content) = (cursor.start(), Content::Names { buffer, names });
+        let offset = cursor.start();
+        let content = Content::Names { buffer, names };
         (context.visit)(&mut Message { application: Application::Tls, offset, present, content });
     }
 }
@@ -163,7 +164,8 @@ fn parse_hello(mut message: Reader<'_>) -> Option<(Greeting, Reader<'_>)> {
 /// Returns the first host name of the extension of RFC 6066.
 fn server_name(mut extensions: Reader<'_>) -> Option<&[u8]> {
     let mut list = loop {
-        let (kind, mut extension) = (extensions.take(2)?, extensions.vector(2)?);
+        let kind = extensions.take(2)?;
+        let mut extension = extensions.vector(2)?;
         if kind == SERVER_NAME {
             break extension.vector(2)?;
         }

@@ -95,7 +95,8 @@ impl<'a> Draft<'a> {
 
     fn apply(&mut self, option: &'a str, shared: &mut Shared<'_>) -> Parsed<()> {
         let (keyword, value) = option.split_once(':').unwrap_or((option, ""));
-        let (keyword, value) = (keyword.trim_end().to_ascii_lowercase(), value.trim_start());
+        let keyword = keyword.trim_end().to_ascii_lowercase();
+        let value = value.trim_start();
         let is_known = keywords::apply(self, &keyword, value)?
             || self.steps.apply(&keyword, value, &mut shared.expressions)?
             || fields::apply(self, &keyword, value)?;

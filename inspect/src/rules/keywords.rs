@@ -65,7 +65,9 @@ fn target(value: &str) -> Parsed<Target> {
 }
 
 fn threshold(value: &str, mut kind: Option<ThresholdKind>) -> Parsed<Threshold> {
-    let (mut track, mut count, mut seconds) = (None, None, None);
+    let mut track = None;
+    let mut count = None;
+    let mut seconds = None;
     for part in parts(value) {
         match first_word(part) {
             ("type", "limit") if kind.is_none() => kind = Some(ThresholdKind::Limit),

@@ -103,7 +103,8 @@ impl CommitFigures {
     /// If the stores do not start, or a transaction fails.
     pub fn measure(rounds: u32) -> Result<Self, Box<dyn Error>> {
         let rounds = rounds.max(1);
-        let (mut without, mut with) = (Vec::new(), Vec::new());
+        let mut without = Vec::new();
+        let mut with = Vec::new();
         for round in 1..=rounds {
             eprintln!("round {round} of {rounds} ...");
             let kill_delay = KILL_SPAN + KILL_SPAN * round / rounds;

@@ -169,7 +169,8 @@ impl Layout {
                 let ip = Ipv4Packet::new_checked(packet).ok()?;
                 let transport =
                     if ip.is_fragment() { 0..0 } else { ip.header_len()..ip.total_len() };
-                let (source, destination) = (ip.source().into(), ip.destination().into());
+                let source = ip.source().into();
+                let destination = ip.destination().into();
                 Self { source, destination, protocol: ip.protocol(), transport }
             }
             TYPE_IPV6 => {
@@ -178,7 +179,8 @@ impl Layout {
                 let upper = upper.filter(|upper| !upper.first_fragment);
                 let protocol = upper.map_or(ipv6::FRAGMENT, |upper| upper.protocol);
                 let transport = upper.map_or(0..0, |upper| upper.at..ip.total_len());
-                let (source, destination) = (ip.source().into(), ip.destination().into());
+                let source = ip.source().into();
+                let destination = ip.destination().into();
                 Self { source, destination, protocol, transport }
             }
             _ => return None,
@@ -206,7 +208,8 @@ impl Layout {
     }
 
     fn transport_sum(&self, packet: &[u8]) -> Sum {
-        let (protocol, length) = (self.protocol, self.transport.len());
+        let protocol = self.protocol;
+        let length = self.transport.len();
         let start = match (self.source, self.destination) {
             _ if protocol == PROTOCOL_ICMP => Sum::ZERO,
             (IpAddr::V4(a), IpAddr::V4(b)) => {
@@ -277,7 +280,8 @@ mod tests {
         all.extend([usual().ttl(0), usual().flags(0).vlan(7), segment("::1", "::1").ttl(0)]);
         all.extend([segment("127.0.0.1", "127.0.0.1"), segment("0.0.0.0", "255.255.255.255")]);
         for (builder, verifies) in all.iter().flat_map(|it| [(it, false), (it, true)]) {
-            let (mut right, mut wrong) = (builder.build(), builder.build());
+            let mut right = builder.build();
+            let mut wrong = builder.build();
             *wrong.last_mut().unwrap() = b'T';
             for frame in [&mut right, &mut wrong] {
                 Mender::new(verifies).mend(frame);

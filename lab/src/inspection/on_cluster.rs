@@ -91,7 +91,8 @@ fn for_nodes(path: &Path) -> Result<PathBuf, InspectError> {
 
 /// Returns all packets, and the alerts that they raise at a single node.
 fn read(source: &mut Source, mut replay: LocalReplay) -> Result<(Frames, Vec<Line>), DemoError> {
-    let (mut frames, mut lines) = (Frames::default(), Vec::new());
+    let mut frames = Frames::default();
+    let mut lines = Vec::new();
     while let Some((side, packet)) = source.next()? {
         lines.extend(replay.send(side, &packet.bytes, packet.time_ns));
         frames.push(&packet.bytes, packet.original_len, packet.time_ns / 1_000);
@@ -112,12 +113,13 @@ fn merge(of_nodes: &[NodeAlert], alone: &[Line]) -> Merged {
     let mut rest: BTreeMap<_, _> = of_nodes.iter().map(|alert| (alert.id, &alert.line)).collect();
     let with_time = |own: &Line| {
         // The timestamp is the first key, and has no comma.
-        let ((time, _), (_, line)) =
-            (own.text.split_once(',')?, rest.remove(&own.id)?.split_once(',')?);
+        let (time, _) = own.text.split_once(',')?;
+        let (_, line) = rest.remove(&own.id)?.split_once(',')?;
         Some(format!("{time},{line}"))
     };
     let mut lines: Vec<_> = alone.iter().filter_map(with_time).collect();
-    let (only_cluster, only_alone) = (rest.len(), alone.len() - lines.len());
+    let only_cluster = rest.len();
+    let only_alone = alone.len() - lines.len();
     lines.extend(rest.into_values().cloned());
     Merged { lines, only_cluster, only_alone }
 }

@@ -179,7 +179,8 @@ impl<'a> ElasticCluster<'a> {
         let host = |number| {
             let namespace = self.lab.namespace(Host::Node(number));
             let command = vec!["ip", "netns", "exec", &namespace, &program];
-            let (name, address) = (format!("n{number}"), control(number));
+            let name = format!("n{number}");
+            let address = control(number);
             Value::from(toml! { name = name address = address first-port = PORT command = command })
         };
         let hosts: Vec<Value> = (1..=HOSTS).map(host).collect();

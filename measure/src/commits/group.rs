@@ -121,7 +121,8 @@ impl Group {
         let mut clients: Vec<Client> = (0..CLIENTS).map(|_| self.client(owner)).collect();
         let mut commit = |count: u64| -> Result<f64, Failure> {
             let began = Instant::now();
-            let (mut submitted, mut done) = (0, 0);
+            let mut submitted = 0;
+            let mut done = 0;
             while done < count {
                 for client in &mut clients {
                     while submitted < count && client.submit() {

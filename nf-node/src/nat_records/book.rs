@@ -290,7 +290,9 @@ impl Book {
             }
         }
         if !marked.is_empty() {
-            let (complete, of, check) = (facts.asked, facts.shard_count, self.pen.check);
+            let complete = facts.asked;
+            let of = facts.shard_count;
+            let check = self.pen.check;
             self.pen.write(&Line::Mark(Mark { at, complete, shards: marked, of, check }));
         }
         core::mem::take(&mut self.pen.turn)

@@ -67,7 +67,8 @@ fn services_of(function: &Function) -> Vec<StaticRange> {
 }
 
 fn of_static(range: &StaticRange, tenant: &str, id: TenantId) -> Placed {
-    let (address, protocol) = (range.first.external, range.first.port.map(|port| port.0));
+    let address = range.first.external;
+    let protocol = range.first.port.map(|port| port.0);
     let (first, last) = range.external_ports().into_inner();
     let holding = Holding {
         ports: protocol.map(|_| [first, last]),
@@ -86,7 +87,8 @@ pub(super) fn plain(
     id: TenantId,
 ) -> Holding {
     let (ports, protocol, remote, prefix, is_moving) = Default::default();
-    let (tenant, tenant_id) = (tenant.to_owned(), id.0);
+    let tenant = tenant.to_owned();
+    let tenant_id = id.0;
     Holding { address, ports, protocol, remote, kind, host, prefix, tenant, tenant_id, is_moving }
 }
 
@@ -137,8 +139,10 @@ impl Names {
             Held::Block(block) => Some(self.of_block(block)),
             Held::Entry(slot, key, value) => {
                 let (remote, external) = key.ends();
-                let (address, remote) = (external.ipv4()?, remote.ipv4());
-                let (host, id) = (Choice::decode(value).to.ip(), key.tenant());
+                let address = external.ipv4()?;
+                let remote = remote.ipv4();
+                let host = Choice::decode(value).to.ip();
+                let id = key.tenant();
                 let protocol = Some(key.protocol());
                 let holding = plain(HoldingKind::Portless, address, host, &self.of(id), id);
                 let place = Place { slot: slot.0, address, port: 0, protocol, remote };

@@ -166,14 +166,16 @@ impl Recorder {
         self.tenants = tenants();
         let digest = Some(self.tenants.digest);
         let has_newest_statics = outlook.answers.iter().any(|it| it.statics == digest);
-        let (asked, clock_agrees) = (Utc(outlook.asked_ms), outlook.clock_agrees());
+        let asked = Utc(outlook.asked_ms);
+        let clock_agrees = outlook.clock_agrees();
         let facts = RoundFacts { asked, clock_agrees, shard_count, ..facts_now() };
         room.send(Round { facts, shards, tenants: self.tenants.clone(), has_newest_statics });
     }
 }
 
 fn facts_now() -> RoundFacts {
-    let (at, boot_ms) = (Utc(wall_ms()), boot_now().0 / 1_000_000);
+    let at = Utc(wall_ms());
+    let boot_ms = boot_now().0 / 1_000_000;
     RoundFacts { at, boot_ms, asked: at, clock_agrees: None, shard_count: 0 }
 }
 

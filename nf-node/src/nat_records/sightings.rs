@@ -32,7 +32,8 @@ impl Sightings {
     pub(crate) fn add(&self, tenants: Arc<Tenants>) {
         let mut waiting = self.waiting();
         let follows_loss = waiting.len() == WAITING_MAX && waiting.pop_back().is_some();
-        let (boot_ms, at) = (boot_now().0 / 1_000_000, Utc(wall_ms()));
+        let boot_ms = boot_now().0 / 1_000_000;
+        let at = Utc(wall_ms());
         waiting.push_back(Sighting { boot_ms, at, tenants, follows_loss });
     }
 

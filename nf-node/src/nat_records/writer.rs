@@ -107,7 +107,8 @@ impl Translator {
             }
         }
         // The node knows exactly since when it serves a forward.
-        let (shard, is_owned) = (STATIC_SHARD, true);
+        let shard = STATIC_SHARD;
+        let is_owned = true;
         let mut all = vec![ShardRound { shard, is_owned, is_complete, has_overflowed, updates }];
         let mut waiting = core::mem::take(&mut self.waiting);
         for ShardRound { shard, is_owned, mut is_complete, has_overflowed, updates } in shards {

@@ -388,7 +388,8 @@ impl Tasks<'_> {
     async fn run(self, half: &StoreHalf) -> Result<(), NodeError> {
         let Self { announcer, keeper, mut live_settings, heir, reloader, cluster, metrics, .. } =
             self;
-        let (mut tenants, mut edge) = (self.tenants, self.edge);
+        let mut tenants = self.tenants;
+        let mut edge = self.edge;
         let Answers { state, other_cluster, witnesses, reloads, packet_sender, seeds, .. } =
             &*half.answers;
         let control = half.control();

@@ -170,7 +170,8 @@ impl Pipes {
         let drops = self.all.iter().map(|pipe| pipe.drops().clone()).collect();
         let routing = router.as_ref().map(|router| {
             let errands = self.all.iter().map(|pipe| pipe.errands.clone()).collect();
-            let (layout, bells) = (router.layout().clone(), self.bells.to_vec());
+            let layout = router.layout().clone();
+            let bells = self.bells.to_vec();
             Routing::new(layout, errands, bells, self.announcer(), self.opener.clone(), seed)
         });
         PipeViews {

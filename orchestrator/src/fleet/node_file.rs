@@ -95,7 +95,8 @@ fn fill_in(value: &mut Value, seat: &Seat, paths: &NodePaths) {
             let listen = seat.listen.to_string();
             // An IPv6 address keeps its brackets, so that a port can follow.
             let address = listen.rsplit_once(':').map_or("", |(address, _)| address);
-            let (number, directory) = (seat.number.to_string(), paths.directory.to_string_lossy());
+            let number = seat.number.to_string();
+            let directory = paths.directory.to_string_lossy();
             let values: [&str; PLACEHOLDERS.len()] = [&seat.name, &number, address, &directory];
             for (placeholder, value) in PLACEHOLDERS.into_iter().zip(values) {
                 *text = text.replace(placeholder, value);

@@ -23,7 +23,8 @@ impl<'a> Socket<'a> {
 
     /// Whether only one of the two could listen. Hosts with one address are one machine.
     pub(super) fn excludes(&self, other: &Self) -> bool {
-        let (ours, theirs) = (self.address.ip(), other.address.ip());
+        let ours = self.address.ip();
+        let theirs = other.address.ip();
         self.seat.listen.ip() == other.seat.listen.ip()
             && self.address.port() == other.address.port()
             && (ours == theirs || ours.is_unspecified() || theirs.is_unspecified())

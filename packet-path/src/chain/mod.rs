@@ -367,7 +367,8 @@ impl Chain {
         let is_own = |protocol: u8, end: &Endpoint| self.is_own(protocol, end);
         let reason = self.sources.judge(side, (frame, parsed), is_own)?;
         // The router has checked the source of a lateral packet against its attachment.
-        let (from, to) = (&parsed.tuple.source.address, &parsed.tuple.destination.address);
+        let from = &parsed.tuple.source.address;
+        let to = &parsed.tuple.destination.address;
         let is_excused =
             reason == DropReason::SpoofedSource && self.topology.is_lateral_from(side, from, to);
         (!is_excused).then_some(reason)

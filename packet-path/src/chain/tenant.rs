@@ -71,7 +71,8 @@ impl Tenant {
     /// Makes its chain in a cluster with so many slots.
     #[doc(hidden)]
     pub fn chain(&self, cluster_slots: u32) -> Result<Chain, TenantError> {
-        let (config, run) = (self.chain_config(), self.run());
+        let config = self.chain_config();
+        let run = self.run();
         let pools = self.pools(&config, cluster_slots)?;
         Ok(Chain::build(&config, &pools, (SlotId(run.first), run.count.into()), None)?)
     }
@@ -91,7 +92,8 @@ impl Tenant {
             (NAT_POOL, it.port_blocks_per_subscriber, it.port_hold_down_s, it.second_address, 128)
         });
         let nat64 = config.nat64.as_ref().map(|it| {
-            let (blocks, bits) = (it.port_blocks_per_subscriber, it.subscriber_bits);
+            let blocks = it.port_blocks_per_subscriber;
+            let bits = it.subscriber_bits;
             (NAT64_POOL, blocks, it.port_hold_down_s, it.second_address, bits)
         });
         let nats: Vec<_> = nat44.into_iter().chain(nat64).collect();
@@ -135,7 +137,8 @@ impl Tenant {
     fn runs(&self, open: u32) -> Vec<PortRun> {
         let edge = |at: u32| at * BLOCKS_PER_ADDRESS / u32::from(self.record.slots);
         let runs = (0..).zip(self.run().slots()).flat_map(|(at, slot)| {
-            let (first, end) = (edge(at), edge(at + 1));
+            let first = edge(at);
+            let end = edge(at + 1);
             let middle = end.saturating_sub(open).max(first);
             let ports = |blocks: u32| blocks * u32::from(BLOCK_PORTS);
             let run = |from, to, is_open| PortRun::new(ports(from)..ports(to), slot, is_open);

@@ -581,7 +581,8 @@ mod tests {
         let text = good().replace("start = { form = { shards = 3 } }", seeds);
         let config = NodeConfig::parse(&text.replace("127.0.0.1:0", "node1:7001")).unwrap();
         let name = |text: &str| text.parse().unwrap();
-        let (listen, seeds) = (Some(name("node1:7001")), vec![name("node2:7001")]);
+        let listen = Some(name("node1:7001"));
+        let seeds = vec![name("node2:7001")];
         let names = HostNames { listen, seeds };
         assert_eq!(
             (&config.names, config.seeds()),

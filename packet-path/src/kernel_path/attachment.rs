@@ -88,7 +88,8 @@ impl Hooks {
         number: LinkNumber,
         intake: Arc<Intake>,
     ) -> Result<(), Off> {
-        let (mut attached, memory) = (self.attached(), &self.program.memory);
+        let mut attached = self.attached();
+        let memory = &self.program.memory;
         let Some(link) = layout.link(number).filter(|_| !memory.is_displaced()) else {
             return Ok(());
         };

@@ -110,7 +110,8 @@ mod tests {
     #[test]
     fn only_a_standing_queue_lets_packets_overtake() {
         let sent = Fingerprint::of_tcp(1000, 7);
-        let (acknowledgement, data) = (Fingerprint::of_tcp(1000, 9), Fingerprint::of_tcp(2000, 7));
+        let acknowledgement = Fingerprint::of_tcp(1000, 9);
+        let data = Fingerprint::of_tcp(2000, 7);
         for (last, is_tcp, queued_ns, expected) in [
             (sent, true, 0, Some(Opening::InOrder)),
             (acknowledgement, true, 0, None),

@@ -43,7 +43,8 @@ impl Memory {
         let Found { place, line } =
             found.filter(|it| it.line.side == side).min_by_key(|it| it.place.idle_ns(now))?;
         let to = Change::apply(line.change, line.flow);
-        let (source, destination) = (to.get(End::Source), to.get(End::Destination));
+        let source = to.get(End::Source);
+        let destination = to.get(End::Destination);
         // A failed check closes the gate, so the gate is the least telling reason.
         let is_open = |hop| if place.gate() == Gate::Open { Ok(hop) } else { Err(Doubt::Gate) };
         let cleared = twin::check(self, now, &line);

@@ -85,7 +85,8 @@ impl StandIn {
     /// Returns the shard and the entries that the program checks for a frame that it forwards.
     #[must_use]
     pub fn entries_for(&self, frame: &Frame) -> Option<(ShardId, Vec<Spot>)> {
-        let (map, flow) = (FlowMap(&self.0), IpPacket::of(frame)?.flow());
+        let map = FlowMap(&self.0);
+        let flow = IpPacket::of(frame)?.flow();
         let reads = map.find(map.home_of(&flow), &flow)?.line.reads;
         Some((reads.shard, reads.spots.to_vec()))
     }

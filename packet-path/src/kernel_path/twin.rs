@@ -198,7 +198,8 @@ fn flow_of_unusual(packet: &IpPacket<'_>) -> Option<Flow> {
 }
 
 pub(super) fn is_plain(packet: &IpPacket<'_>) -> bool {
-    let (transport, length) = (packet.transport(), packet.length());
+    let transport = packet.transport();
+    let length = packet.length();
     let header_bytes = if packet.protocol() == tcp::PROTOCOL {
         plain_tcp_bytes(transport)
     } else {

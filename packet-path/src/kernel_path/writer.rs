@@ -175,7 +175,8 @@ impl FlowWriter {
     /// Returns the packet of an arrived frame with its wire, unless its tenant stays in the pipe.
     #[inline]
     fn packet_of<'a>(&self, tenant: TenantId, frame: &'a Frame) -> Option<IpPacket<'a>> {
-        let (packet, lines) = (IpPacket::of(frame)?, self.epochs.get(tenant)?);
+        let packet = IpPacket::of(frame)?;
+        let lines = self.epochs.get(tenant)?;
         let is_on_own_wire = tenant == Mark::CLUSTER || frame.mark().is_on_own_wire;
         let of_wire = if is_on_own_wire { lines } else { &self.epochs.default };
         let Some(layout) = &of_wire.layout else { return Some(packet) };
@@ -184,7 +185,8 @@ impl FlowWriter {
 
     /// Counts packets of a flow without a line. Returns whether they are enough for one.
     fn is_busy(&mut self, home: Home, packets: u16) -> bool {
-        let (set, tag) = (&mut self.candidates[home.set], home.tag & !COUNT_BITS);
+        let set = &mut self.candidates[home.set];
+        let tag = home.tag & !COUNT_BITS;
         // The ways take turns, so that two flows do not replace each other for ever.
         let way = set.iter().position(|word| word & !COUNT_BITS == tag).unwrap_or_else(|| {
             self.next_way = (self.next_way + 1) % WAYS;
@@ -232,7 +234,8 @@ impl FlowWriter {
     fn write_line(&mut self, now: Time, offer: Offer, hop: u16, epoch: u32) {
         let Offer { flow, side, home, change, reads, packet, .. } = offer;
         let new = Line { flow, side, change, reads, pipe: self.pipe, epoch, hop };
-        let (map, counts) = (FlowMap(&self.memory), &self.memory.map_counts);
+        let map = FlowMap(&self.memory);
+        let counts = &self.memory.map_counts;
         let Some(Found { place, line }) = map.find(home, &flow) else {
             let is_added = map.add(now, home, &new);
             return count(if is_added { &counts.lines_added } else { &counts.map_full });
@@ -364,7 +367,8 @@ impl FlowWriter {
     /// Returns the sequence number of the next segment of a TCP flow, if its line has it.
     #[cold]
     pub(crate) fn next_number(&self, tenant: TenantId, frame: &Frame) -> Option<u32> {
-        let (map, flow) = (FlowMap(&self.memory), self.packet_of(tenant, frame)?.flow());
+        let map = FlowMap(&self.memory);
+        let flow = self.packet_of(tenant, frame)?.flow();
         // A new line has no number yet.
         let number = map.find(map.home_of(&flow), &flow)?.place.next_number();
         (number != 0 && !self.memory.is_displaced()).then_some(number)

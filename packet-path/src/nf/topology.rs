@@ -119,7 +119,8 @@ impl Zones {
     /// The end in the earlier zone is inside. Within a zone, that with the lower address is.
     #[inline]
     pub(crate) fn lateral_side(&self, from: &Address, to: &Address) -> Option<Side> {
-        let (sender, receiver) = (self.of(from), self.of(to));
+        let sender = self.of(from);
+        let receiver = self.of(to);
         let is_transit = sender == receiver && sender == self.outside();
         if is_transit || self.get(sender).side != self.get(receiver).side {
             return None;
@@ -222,7 +223,8 @@ mod tests {
             ("10.0.1.1", "198.51.100.1", None),
             ("192.0.2.1", "192.0.2.2", None),
         ] {
-            let (one, other) = (address(one), address(other));
+            let one = address(one);
+            let other = address(other);
             assert_eq!(zones.lateral_side(&one, &other), side);
             assert_eq!(zones.lateral_side(&other, &one), side.map(Side::opposite));
         }

@@ -164,7 +164,8 @@ impl<'a> DropNotes<'a> {
 fn parse_behind_labels(frame: &Frame) -> Option<Parsed> {
     let stack = frame.as_slice().get(IP_AT..).filter(|_| mpls::is_labelled(frame))?;
     let (ether_type, stack_bytes) = mpls::payload(stack)?;
-    let (packet, mut copy) = (stack.get(stack_bytes..)?, [0; FRAME_BYTES]);
+    let packet = stack.get(stack_bytes..)?;
+    let mut copy = [0; FRAME_BYTES];
     let plain = copy.get_mut(..IP_AT + packet.len())?;
     plain[IP_AT..].copy_from_slice(packet);
     EthernetFrame::new_unchecked(&mut *plain).set_ether_type(ether_type);

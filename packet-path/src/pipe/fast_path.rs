@@ -508,7 +508,8 @@ pub(super) fn is_unexpected_reset(
     let sets = flow_cache.sets();
     let Ok((ether_type, ip)) = ethernet::network_header(frame.as_slice()) else { return false };
     let Some((key, _)) = key_at(frame, ether_type, ip, sets.seed) else { return false };
-    let (key, ip) = (key.tagged(tag), ip as u8);
+    let key = key.tagged(tag);
+    let ip = ip as u8;
     let in_cache = sets.find(key).and_then(|line| {
         let cached = sets.get(line)?;
         let is_same = !key.is_v6() || cached.serves(sets.addresses(line), frame, ip);

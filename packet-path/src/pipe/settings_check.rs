@@ -84,7 +84,8 @@ impl SettingsCheck {
     /// Prepares the check for a tenant, which has markers of its own.
     pub(super) fn of_tenant(stages: &SteeredChain) -> Self {
         let chain = stages.chain();
-        let (first, tenant) = (chain.first_slot().0, chain.tenant().0);
+        let first = chain.first_slot().0;
+        let tenant = chain.tenant().0;
         Self { first, tenant, ..Self::new(stages.version(), chain.slots()) }
     }
 

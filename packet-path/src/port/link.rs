@@ -249,7 +249,8 @@ impl LinkPort {
     /// Adds up to `room` frames of the link at a place to a burst.
     #[inline]
     fn receive_from(&mut self, at: usize, pool: &mut FramePool, burst: &mut Burst, room: usize) {
-        let (from, number) = (burst.len(), self.links[at].number);
+        let from = burst.len();
+        let number = self.links[at].number;
         let room = room.min(burst.remaining_capacity());
         self.links[at].link.receive(pool, burst, room);
         for frame in &mut burst[from..] {
@@ -293,7 +294,8 @@ impl Port for LinkPort {
             return 0;
         }
         let before = burst.len();
-        let (first, count) = (self.next, self.links.len());
+        let first = self.next;
+        let count = self.links.len();
         self.next = if first + 1 == count { 0 } else { first + 1 };
         // The first link gets half of the burst, so that no link starves the others. Then all fill
         // the rest.

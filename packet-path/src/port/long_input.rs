@@ -70,7 +70,8 @@ impl LongInput {
         let Some(BigFrame { pieces, offload, tag }) = &mut self.dividing else { return false };
         let whole = &self.big_room[OFFLOAD_BYTES..];
         let length = pieces.write_next(whole, &mut self.tail.bytes[HEADROOM_BYTES..]);
-        let (offload, tag) = (*offload, *tag);
+        let offload = *offload;
+        let tag = *tag;
         if pieces.is_over() {
             self.dividing = None;
         }

@@ -154,7 +154,8 @@ impl Router {
         pool: &mut FramePool,
     ) -> Arrival {
         use DropReason::{SameSide, TcpMidstream, ToRouter};
-        let (segment, arrival) = (SeenSegment::of(frame), self.on_arrival(now, frame));
+        let segment = SeenSegment::of(frame);
+        let arrival = self.on_arrival(now, frame);
         let after_resets = match arrival {
             Arrival::ForPipe => Arrival::Dropped(TcpMidstream),
             Arrival::Dropped(SameSide | ToRouter) | Arrival::Refused(ToRouter) => arrival,

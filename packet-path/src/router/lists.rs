@@ -138,7 +138,8 @@ mod tests {
         let mut models: [Vec<(Place, u64)>; 2] = Default::default();
         for step in 0..2000 {
             let random = nearstate_store::fnv::fnv(format!("{step} of many")) as usize >> 8;
-            let (list, model) = (&mut lists[random % 2], &mut models[random % 2]);
+            let list = &mut lists[random % 2];
+            let model = &mut models[random % 2];
             if values.len() < 16 && (random >> 1) % 5 < 3 {
                 model.push((values.push(list, step), step));
             } else if !model.is_empty() {

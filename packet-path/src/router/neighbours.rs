@@ -183,7 +183,8 @@ impl Neighbours {
 
     /// Lets the table hold the hosts of larger networks.
     pub(super) fn grow(&mut self, room: Room) {
-        let (key, more) = (self.key, room.neighbours.saturating_sub(self.table.len()));
+        let key = self.key;
+        let more = room.neighbours.saturating_sub(self.table.len());
         if room.neighbours > self.capacity {
             self.capacity = room.neighbours;
             self.table.reserve(more, |one| one.station.hash(key));

@@ -32,7 +32,8 @@ fn remark(word: &str, text: &str) -> TraceRecord {
 impl TracedTenant<'_> {
     /// Gives a copy of the node's router this tenant, and no other.
     fn install(self, mut router: Router) -> TraceRouter {
-        let (tenant, prefixes) = (self.tenant.id(), &self.tenant.shared_claims());
+        let tenant = self.tenant.id();
+        let prefixes = &self.tenant.shared_claims();
         let listing = Listing { tenant, layout: &self.routing.layout, prefixes };
         let directory = Directory::new(router.layout(), [listing].into_iter());
         router.set_directory(Arc::new(directory), &Arc::default());
@@ -82,7 +83,8 @@ impl ChainTracer<'_> {
         router: Router,
         store: &mut dyn TraceStore,
     ) -> Vec<TraceRecord> {
-        let (id, mut router) = (traced.tenant.id(), traced.install(router));
+        let id = traced.tenant.id();
+        let mut router = traced.install(router);
         let [mut frame, mut packet] = [(); 2].map(|()| Frame { side, ..Frame::new() });
         if frame.copy_from(bytes).is_err() {
             return vec![received(side, bytes), TraceRecord::Dropped(DropReason::FrameTooLong)];
@@ -138,7 +140,8 @@ impl ChainTracer<'_> {
         router: &mut TraceRouter,
     ) -> Vec<TraceRecord> {
         let mut records = vec![remark("chain", "none: the packet needs no state")];
-        let (parsed, bytes) = (parse(frame.as_slice()).ok(), frame.as_slice().len());
+        let parsed = parse(frame.as_slice()).ok();
+        let bytes = frame.as_slice().len();
         frame.side = frame.side.opposite();
         let side = frame.side;
         match router.leave(self.now, frame) {
@@ -149,7 +152,8 @@ impl ChainTracer<'_> {
                 Some((parsed, _)) => {
                     let is_near = has_vpn && matches!(router.way, Some(TracedWay::Near(_)));
                     let side = if is_near { Side::Inside } else { side };
-                    let (packet, before) = (Some((parsed.transport, parsed.tuple)), parsed.tuple);
+                    let packet = Some((parsed.transport, parsed.tuple));
+                    let before = parsed.tuple;
                     TraceRecord::Leaves(Departure {
                         side,
                         bytes,

@@ -61,11 +61,13 @@ impl Machine for SystemMachine {
     }
 
     fn begin_snapshot(&mut self) -> SnapshotBegun {
-        let (front, pages) = (snapshot::encode(self), self.pages.borrow());
+        let front = snapshot::encode(self);
+        let pages = self.pages.borrow();
         if pages.revision() == 0 {
             return SnapshotBegun::Whole(front);
         }
-        let (log, pages) = (self.routing_log.borrow(), PageWriter::new(&pages));
+        let log = self.routing_log.borrow();
+        let pages = PageWriter::new(&pages);
         let bytes = front.len() + usize::from(log.is_used()) * log.snapshot_bytes() + pages.bytes;
         self.snapshot = Some((LogWriter::new(front, &log), pages));
         SnapshotBegun::InPieces(bytes)

@@ -221,7 +221,8 @@ mod tests {
         for number in 1..6 {
             assert_eq!(append(&mut log, number, number / 2, &[7; 100_000]), Appended::Done);
         }
-        let (mut writer, mut bytes) = (LogWriter::new(Vec::new(), &log), Vec::new());
+        let mut writer = LogWriter::new(Vec::new(), &log);
+        let mut bytes = Vec::new();
         while writer.piece(&mut bytes) {}
         assert_eq!(bytes.len(), log.snapshot_bytes());
         assert_eq!(RoutingLog::decode(&mut &bytes[..]), Some(log));

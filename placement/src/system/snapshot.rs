@@ -92,7 +92,9 @@ pub(super) fn decode(snapshot: &[u8]) -> Result<Contents, SnapshotError> {
     if !(WITHOUT_SETTINGS..=WITH_LOG).contains(&version) {
         return Err(SnapshotError::Version { found: version, expected: WITH_LOG });
     }
-    let (mut body, mut pages, mut routing_log) = (body, Pages::default(), RoutingLog::default());
+    let mut body = body;
+    let mut pages = Pages::default();
+    let mut routing_log = RoutingLog::default();
     if version >= WITH_PAGES {
         let mut rest;
         (body, rest) = split_text(body).ok_or("its pages are invalid")?;

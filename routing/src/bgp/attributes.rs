@@ -179,7 +179,8 @@ impl Attributes {
 
     /// Adds the communities that the route lacks. RFC 8092 forbids repetitions.
     pub(crate) fn add_communities(&mut self, more: &[Community]) {
-        let (mut standard, mut large) = (Vec::new(), Vec::new());
+        let mut standard = Vec::new();
+        let mut large = Vec::new();
         for community in self.communities().chain(more.iter().copied()) {
             match community {
                 Community::Standard(it) if !standard.contains(&it) => standard.push(it),

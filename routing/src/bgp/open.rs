@@ -61,8 +61,8 @@ impl Restart {
     fn parse(value: &[u8]) -> Option<Self> {
         let (head, families) = value.split_first_chunk()?;
         let head = u16::from_be_bytes(*head);
-        let (time_s, covers_notifications) =
-            (head & RESTART_TIME_MAX_S, head & COVERS_NOTIFICATIONS != 0);
+        let time_s = head & RESTART_TIME_MAX_S;
+        let covers_notifications = head & COVERS_NOTIFICATIONS != 0;
         let flags = |family: Family| {
             let mut listed = families.as_chunks::<4>().0.iter();
             listed.find(|it| it[..3] == [0, afi(family), safi(family)]).map(|it| it[3])

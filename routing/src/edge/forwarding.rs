@@ -134,7 +134,8 @@ impl Forwarding {
         fib: impl Fn(TableId) -> Option<Arc<Fib<Way>>>,
     ) -> Self {
         let end = plan.tables.last_key_value().map_or(0, |(last, _)| u32::from(last.0) + 1);
-        let (mut holders, mut sessions) = (HashMap::default(), Vec::new());
+        let mut holders = HashMap::default();
+        let mut sessions = Vec::new();
         for (&table, plan) in &plan.tables {
             for (at, label) in plan.vpn.iter().flat_map(|vpn| vpn.labels).enumerate() {
                 holders.insert(label.get(), Holder { table, is_ipv6: at == 1 });

@@ -162,7 +162,8 @@ impl Edge {
     /// Proposes an empty record. If the log takes it, this node has read all entries before.
     fn claim(&mut self, now: Instant) {
         let number = self.random.next() as u32;
-        let (entries, (held, ready)) = (entries_of(number, &[]).into(), Default::default());
+        let entries = entries_of(number, &[]).into();
+        let (held, ready) = Default::default();
         self.reign = Some(Reign { number, speaker: None, entries, held, ready, moved_at: now });
     }
 

@@ -247,7 +247,8 @@ impl<H: Hop> Fib<H> {
     #[inline]
     fn choose(&self, group: usize, bits: u128, is_usable: impl Fn(H) -> bool) -> H {
         let head = self.groups.get(group);
-        let (all, equal) = (usize::from(head as u8), usize::from((head >> 8) as u8));
+        let all = usize::from(head as u8);
+        let equal = usize::from((head >> 8) as u8);
         if all <= 1 {
             return self.hop(group, 0);
         }

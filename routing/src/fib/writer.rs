@@ -147,7 +147,8 @@ struct Editor<'a> {
 impl<'a> Editor<'a> {
     /// Puts a leaf wherever no longer prefix is: the prefix's own, or that of a covering one.
     fn write(&mut self, leaf: u32) -> Result<(), FibFull> {
-        let (trie, length) = (self.trie, u32::from(self.prefix.prefix_len()));
+        let trie = self.trie;
+        let length = u32::from(self.prefix.prefix_len());
         if length == 0 {
             trie.default.store(leaf, Ordering::Release);
             return Ok(());

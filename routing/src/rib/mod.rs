@@ -173,7 +173,8 @@ impl Rib {
         first: Option<Key>,
         mut is_chosen: impl FnMut(&mut Source, &Set) -> bool,
     ) -> Option<Key> {
-        let (mut rest, mut kept) = (first, None);
+        let mut rest = first;
+        let mut kept = None;
         while let Some(key) = rest {
             let path = self.paths[key];
             rest = path.next;

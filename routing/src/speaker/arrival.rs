@@ -117,7 +117,8 @@ impl<E: Exchange> Peer<E> {
             // TCP repeats the SYN soon. After a reset, the peer would wait for minutes.
             return;
         }
-        let (sequence, mss) = (shared.random.next() as u32, mss_for(config.mtu, config.local));
+        let sequence = shared.random.next() as u32;
+        let mss = mss_for(config.mtu, config.local);
         let tcp = Connection::accept(segment, sequence, mss, config.key.is_some());
         if self.sessions.len() >= CONNECTIONS_MAX {
             let spare = (0..self.sessions.len()).min_by_key(|index| {

@@ -93,7 +93,8 @@ impl Script {
     pub(super) fn wait(&mut self, time: Duration) -> Vec<Header> {
         self.now = self.now + time;
         self.speaker.poll(self.now);
-        let (mut packet, mut headers) = (Vec::new(), Vec::new());
+        let mut packet = Vec::new();
+        let mut headers = Vec::new();
         while self.speaker.poll_packet(self.now, &mut packet).is_some() {
             let Segment { header, payload, .. } = Segment::parse(&packet).expect("it is our own");
             if header.has(SYN) {

@@ -145,7 +145,8 @@ impl Speaker {
 
     /// Returns the state of each peer, in the order of the settings.
     pub fn peers(&self, now: Instant) -> Vec<PeerReport> {
-        let (shared, rib) = (&self.peers.shared, &self.peers.shared.routes.rib);
+        let shared = &self.peers.shared;
+        let rib = &self.peers.shared.routes.rib;
         let report = |peer: &Peer<OwnExchange>| {
             let announced = peer.exchange().into_iter().flat_map(OwnExchange::announced);
             PeerReport {

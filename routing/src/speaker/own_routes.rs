@@ -140,7 +140,8 @@ impl OwnExchange {
 
     /// Applies new settings to the learned routes. Fails if only a new session can do that.
     fn set_import(&mut self, config: &PeerConfig, shared: &mut Shared) -> Result<(), Ending> {
-        let (new, old) = (Import::new(config), shared.routes.rib.import(self.source));
+        let new = Import::new(config);
+        let old = shared.routes.rib.import(self.source);
         let accepts_more = new.accepts_more_than(old);
         let reaches_more = self.has_unusable && new.reaches_more_than(old);
         if self.agreement.has_refresh {

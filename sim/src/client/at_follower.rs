@@ -55,8 +55,10 @@ impl Client {
         reader.want_replica_lease();
         let (now, from) = self.place.recorder.look();
         let is_kept = self.at_follower.kept.is_some_and(|kept| kept.key == key);
-        let (wanted, mut entry) = (key.key(), Entry::BLANK);
-        let (hashed, marks) = ((&wanted, reader.hash(&wanted)), is_kept.then_some(Tally::ZERO));
+        let wanted = key.key();
+        let mut entry = Entry::BLANK;
+        let hashed = (&wanted, reader.hash(&wanted));
+        let marks = is_kept.then_some(Tally::ZERO);
         let until = reader.get_as_follower(now, key.slot(), hashed, marks, &mut entry)?;
         if let Some(witness) = &self.at_follower.witness {
             witness.read(shard, &wanted, &entry);
@@ -73,7 +75,9 @@ impl Client {
         if now >= until {
             return None;
         }
-        let (way, seen, term) = (Way::Local, seen(key, Some(&entry)), ReadRecord::AT_FOLLOWER);
+        let way = Way::Local;
+        let seen = seen(key, Some(&entry));
+        let term = ReadRecord::AT_FOLLOWER;
         self.told(ReadRecord { from, to, key, shard, way, seen, term });
         Some(entry)
     }

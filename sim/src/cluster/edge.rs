@@ -95,7 +95,8 @@ fn tables_of(process: &Process) -> Vec<TableReport> {
 
 /// Describes a label that has two holders at a node, or has left the first customer.
 fn wrong_label(process: &Process) -> Option<String> {
-    let (tables, mut held) = (tables_of(process), BTreeSet::new());
+    let tables = tables_of(process);
+    let mut held = BTreeSet::new();
     let mut labels =
         tables.iter().flat_map(|table| table.labels.iter().map(move |it| (table, *it)));
     let is_moved = |table: &TableReport| table.id == RED && table.labels[0] != RED_LABEL;

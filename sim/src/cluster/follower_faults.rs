@@ -84,7 +84,8 @@ impl Cluster {
     }
 
     fn trouble(&mut self, Holder { shard, host, owner }: Holder, lease_ns: u64) {
-        let (appends, answers) = ((owner, host), (host, owner));
+        let appends = (owner, host);
+        let answers = (host, owner);
         let brief_ns = lease_ns / 8..=3 * lease_ns;
         let is_durable = self.scenario.is_durable;
         match self.dice.below(16) {

@@ -150,9 +150,11 @@ impl Watched {
     fn probe(&self, group: Group, at: Time, keys: impl Iterator<Item = (Key, SlotId)>) -> Vec<Hit> {
         let Some(reader) = self.leased(group, at) else { return Vec::new() };
         let read = |(key, slot): (Key, SlotId)| {
-            let (wanted, mut entry) = ((&key, reader.hash(&key)), Entry::BLANK);
+            let wanted = (&key, reader.hash(&key));
+            let mut entry = Entry::BLANK;
             reader.get_as_follower(self.clock.shows(at), slot, wanted, None, &mut entry)?;
-            let (node, stamp) = (self.member.node, entry.stamp());
+            let node = self.member.node;
+            let stamp = entry.stamp();
             Some(Hit { at, node, group, stamp, content: Some((key, entry)) })
         };
         keys.filter_map(read).collect()
@@ -170,7 +172,9 @@ impl Ledger {
     fn check(&mut self, hit: &Hit, how: &str) {
         let Some(flaw) = self.flaw_of_past(hit).or_else(|| self.flaw_by_owner(hit)) else { return };
         let Hit { at, node, group: Group { shard, .. }, stamp, .. } = *hit;
-        let (version, slot, at) = (stamp >> 16, Spot { cell: 0, stamp }.slot(), seconds(at));
+        let version = stamp >> 16;
+        let slot = Spot { cell: 0, stamp }.slot();
+        let at = seconds(at);
         self.report("H1", format!("{node} {how} v{version} of {slot} in {shard} at {at}: {flaw}"));
     }
 
@@ -230,7 +234,9 @@ impl Ledger {
         }
         let serves = |it: &&Watched| it.leased(group, change.at).is_some_and(|it| it.holds(slot));
         if let Some(Watched { member, .. }) = self.processes.values().find(serves) {
-            let (node, shard, at) = (member.node, group.shard, seconds(change.at));
+            let node = member.node;
+            let shard = group.shard;
+            let at = seconds(change.at);
             self.report("H1", format!("{node} offers {slot}, which has left {shard} at {at}"));
         }
     }
@@ -240,8 +246,8 @@ impl Ledger {
         let Some(Use { first, last }) = self.uses.remove(&stamped) else { return };
         // The owner's clock may be fast.
         if at >= first.plus_ms(USE_COUNTS_MS) && at < last.plus_ms(TTL_MS - TTL_MS / 8) {
-            let (version, [at, first, last]) =
-                (stamped.stamp >> 16, [at, first, last].map(seconds));
+            let version = stamped.stamp >> 16;
+            let [at, first, last] = [at, first, last].map(seconds);
             let text = format!("v{version} expired at {at}, used at followers {first} to {last}");
             self.report("H2", text);
         }
@@ -353,7 +359,8 @@ impl Witness {
         before: Before,
         table: &TableReader,
     ) {
-        let (ledger, at) = (&mut *self.checks.ledger(), log::now());
+        let ledger = &mut *self.checks.ledger();
+        let at = log::now();
         let group = Group { cluster: log::member().cluster, shard };
         for (key, slot, old) in before.written {
             let new = table.get(&key).map(|new| new.stamp());
@@ -382,19 +389,24 @@ impl Witness {
 
     /// Checks an entry that the running process has read as a follower, under a valid lease.
     pub(crate) fn read(&self, shard: ShardId, key: &Key, entry: &Entry) {
-        let (ledger, log::Member { cluster, node }) = (&mut *self.checks.ledger(), log::member());
-        let (group, content) = (Group { cluster, shard }, Some((*key, *entry)));
+        let ledger = &mut *self.checks.ledger();
+        let log::Member { cluster, node } = log::member();
+        let group = Group { cluster, shard };
+        let content = Some((*key, *entry));
         ledger.hits.reads += 1;
         ledger.check(&Hit { at: log::now(), node, group, stamp: entry.stamp(), content }, "reads");
     }
 
     /// Checks a follower's answer that a key is absent.
     pub(crate) fn missed(&self, shard: ShardId, key: &Key) {
-        let (ledger, log::Member { cluster, node }) = (&mut *self.checks.ledger(), log::member());
-        let (group, at) = (Group { cluster, shard }, log::now());
+        let ledger = &mut *self.checks.ledger();
+        let log::Member { cluster, node } = log::member();
+        let group = Group { cluster, shard };
+        let at = log::now();
         if let Some(entry) = ledger.processes.values().find_map(|it| it.owned(group, at)?.get(key))
         {
-            let (at, Entry { version, slot, .. }) = (seconds(at), entry);
+            let at = seconds(at);
+            let Entry { version, slot, .. } = entry;
             ledger.report("H1", format!("{node} misses {version} of {slot} in {shard} at {at}"));
         }
     }
@@ -428,7 +440,8 @@ impl Witness {
 
     /// Notes that a client has marked an expiring entry at a follower.
     pub(crate) fn marked(&self, entry: &Entry) {
-        let (ledger, at) = (&mut *self.checks.ledger(), log::now());
+        let ledger = &mut *self.checks.ledger();
+        let at = log::now();
         let stamped = Stamped { cluster: log::member().cluster, stamp: entry.stamp() };
         let used = ledger.uses.entry(stamped).or_insert(Use { first: at, last: at });
         if at > used.last.plus_ms(TTL_MS / 2) {

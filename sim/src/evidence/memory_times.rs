@@ -50,7 +50,10 @@ mod tests {
     }
 
     fn read(way: Way, to: u64) -> Record {
-        let (from, to, key, seen) = (Time(10), Time(to), KeyNumber(4), Seen::Nothing);
+        let from = Time(10);
+        let to = Time(to);
+        let key = KeyNumber(4);
+        let seen = Seen::Nothing;
         Record::Read(ReadRecord { from, to, key, shard: SHARD, way, seen, term: Term(1) })
     }
 

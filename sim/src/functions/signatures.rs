@@ -111,7 +111,8 @@ impl Connection {
 
     fn send(&mut self, hosts: &mut Hosts, delay_ms: u64, purpose: Purpose, payload: &[u8]) {
         let receiver = self.sender.opposite();
-        let (length, delivered) = (self.text.len() as u32, self.delivered().len() as u32);
+        let length = self.text.len() as u32;
+        let delivered = self.delivered().len() as u32;
         // Both numbers count from the first byte, so a SYN is at -1.
         let (side, flags, offset, acked) = match purpose {
             Purpose::Syn => (Inside, SYN, u32::MAX, 0),
@@ -172,7 +173,8 @@ impl Connection {
         let Some(view) = frame_view::parse(frame) else {
             return hosts.report(format!("a damaged segment: {verdict}"));
         };
-        let (before, had_word) = (self.delivered().len(), self.has_delivered_word());
+        let before = self.delivered().len();
+        let had_word = self.has_delivered_word();
         let mut differs = false;
         for (first, byte) in self.received[offset..].iter_mut().zip(view.payload) {
             differs |= *first.get_or_insert(*byte) != *byte;
@@ -236,7 +238,8 @@ impl Script for Inspected {
             let sid = sid.unwrap_or_default();
             format!("'{action} tcp any any -> any any (content:\"{text}\"; sid:{sid};)'")
         };
-        let (dropping, reporting) = (rule("drop", DROPPED), rule("alert", REPORTED));
+        let dropping = rule("drop", DROPPED);
+        let reporting = rule("alert", REPORTED);
         // The second document needs another engine, which goes on with the flows of the first.
         let unused = rule("drop", Word { text: "never-sent", sid: Some(3) });
         let document = |rules: String| {

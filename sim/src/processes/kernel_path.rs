@@ -86,7 +86,9 @@ impl Interface {
     /// Checks K2 for a packet that the kernel path has forwarded.
     pub(crate) fn check_lease(&self, now: Time, clock: ClockRate, tag: u64) -> Option<Violation> {
         (clock.shows(now) >= self.lease_end).then(|| {
-            let (what, at, node) = (name(tag), words::seconds(now), self.member.node);
+            let what = name(tag);
+            let at = words::seconds(now);
+            let node = self.member.node;
             Violation {
                 property: "K2",
                 text: format!("{what} at {at} leaves {node} without a lease"),

@@ -136,7 +136,8 @@ impl PacketHalf {
         let FrameView { protocol, from, to, .. } = parse(&sent.frame)?;
         let [source, destination] =
             [from, to].map(|Ipv4Endpoint(address, port)| Endpoint::v4(address, port));
-        let (chain, tuple) = (self.pipe.chain(), FlowTuple { protocol, source, destination });
+        let chain = self.pipe.chain();
+        let tuple = FlowTuple { protocol, source, destination };
         Some(chain.steering().slot(chain.chain().tenant(), sent.side, &tuple))
     }
 

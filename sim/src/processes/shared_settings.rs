@@ -98,7 +98,8 @@ impl Common {
             let export = kernel.and_then(|kernel| kernel.export(ShardId(shard)));
             // Each process uses its own hash key for its tables.
             let place = (ShardId(shard), NodeId(number));
-            let (contents, witness) = (&self.contents, witness.cloned());
+            let contents = &self.contents;
+            let witness = witness.cloned();
             let replica = exported_replica(place, memory, contents, &recorder, export, witness);
             replica.expect("there is memory for a small table")
         });

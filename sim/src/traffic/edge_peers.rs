@@ -58,8 +58,9 @@ fn far_plan(routes: &[IpNet]) -> Plan {
     let mut vpn = Vpn::new(Default::default(), [200, 201].map(Label::from_bits));
     vpn.import = "65000:1".parse().into_iter().collect();
     vpn.export.clone_from(&vpn.import);
-    let (mut plan, mut core, mut red) =
-        (Plan::default(), TablePlan::default(), TablePlan::default());
+    let mut plan = Plan::default();
+    let mut core = TablePlan::default();
+    let mut red = TablePlan::default();
     core.peers.push(peer);
     red.vpn = Some(vpn);
     red.routes.extend(routes.iter().map(|prefix| OwnRoute::new(*prefix, true)));

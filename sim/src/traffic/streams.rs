@@ -159,7 +159,8 @@ mod tests {
     #[test]
     fn old_backends_and_overtaken_packets_are_found() {
         let mut streams = Streams::default();
-        let (old, new) = (FIRST_BACKEND, streams.next_backend());
+        let old = FIRST_BACKEND;
+        let new = streams.next_backend();
         let documents = Documents::from([(2, new.to_string().into())]);
         let leave = |streams: &mut Streams, mut sent: SentPacket, at, version, backend| {
             let from = parse(&sent.frame).unwrap().from;

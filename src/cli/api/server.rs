@@ -13,8 +13,9 @@ const START_PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns a function that starts the configured server, if there is one, once the node is ready.
 pub(in crate::cli) fn starter(config: &NodeConfig) -> impl FnOnce(&Ready) + Send + use<> {
-    let (api, cluster, key_file) =
-        (config.api.clone(), config.cluster.clone(), config.key_file.clone());
+    let api = config.api.clone();
+    let cluster = config.cluster.clone();
+    let key_file = config.key_file.clone();
     move |ready| {
         let Some(api) = api else { return };
         let target = Target::new(&cluster, vec![ready.listen.into()]).with_key_file(key_file);
@@ -27,7 +28,8 @@ pub(in crate::cli) fn starter(config: &NodeConfig) -> impl FnOnce(&Ready) + Send
 async fn serve(options: ApiOptions, client: ClusterClient) {
     let mut logged = String::new();
     loop {
-        let (options, client) = (options.clone(), client.clone());
+        let options = options.clone();
+        let client = client.clone();
         // The start waits for a thread, and this one serves the store.
         match spawn_blocking(|| ApiServer::start(options, client)).await {
             Ok(Ok(server)) => {

@@ -194,7 +194,8 @@ pub(super) fn read_text(file: &Path) -> Result<String, String> {
 
 /// Reads the document in a file, or on standard input if the file is `-`.
 fn read_document(file: &Path) -> Result<SettingsDocument, String> {
-    let (name, text) = (file.display(), read_text(file)?);
+    let name = file.display();
+    let text = read_text(file)?;
     let document = SettingsDocument::parse(text.as_bytes());
     document.and_then(|document| document.read_files(file)).map_err(|error| {
         let line = match &error {

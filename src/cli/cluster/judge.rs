@@ -31,7 +31,8 @@ impl Judge for LastJudgement {
 
 /// Returns a function that gives the node its judge once it is ready.
 pub(in crate::cli) fn starter(config: &NodeConfig) -> impl FnOnce(&Ready) + Send + use<> {
-    let (cluster, key_file) = (config.cluster.clone(), config.key_file.clone());
+    let cluster = config.cluster.clone();
+    let key_file = config.key_file.clone();
     move |ready| {
         let target = Target::new(&cluster, vec![ready.listen.into()]).with_key_file(key_file);
         let last = LastJudgement::default();

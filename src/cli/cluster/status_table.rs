@@ -118,7 +118,8 @@ fn members_table(members: &[MemberStatus]) -> TextTable {
 fn speaker_words(report: &StatusReport) -> Option<String> {
     let count = |name, what| counted(counter(report, name) as usize, what);
     (counter(report, "edge_speaker") > 0).then(|| {
-        let (sessions, labels) = (count("edge_sessions", "session"), count("edge_labels", "label"));
+        let sessions = count("edge_sessions", "session");
+        let labels = count("edge_labels", "label");
         format!("speaker of the edge, with {sessions} and {labels}")
     })
 }
@@ -139,7 +140,8 @@ fn detour_words(report: &StatusReport) -> Option<String> {
 fn kernel_words(report: &StatusReport) -> Option<String> {
     let state = kernel_path_state(report)?;
     if state == "on" {
-        let (kernel, all) = (counter(report, "kernel_packets"), counter(report, "packets_out"));
+        let kernel = counter(report, "kernel_packets");
+        let all = counter(report, "packets_out");
         return (all > 0).then(|| format!("in the kernel: {}", percent(kernel, all)));
     }
     let reason = match OffReason::named(state) {

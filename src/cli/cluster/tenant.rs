@@ -169,8 +169,10 @@ async fn seen_version(client: &ClusterClient, file: &str) -> Result<Option<u64>,
 
 async fn apply(args: &ApplyArgs) -> CommandResult {
     let changes: Result<Vec<_>, _> = args.files.iter().map(|it| read_change(it, args)).collect();
-    let (changes, client) = (changes?, args.query.client()?);
-    let (mut warned, mut room) = (Vec::new(), None);
+    let changes = changes?;
+    let client = args.query.client()?;
+    let mut warned = Vec::new();
+    let mut room = None;
     for (path, mut change) in args.files.iter().zip(changes) {
         if change.after.is_none() {
             change.after = seen_version(&client, &change.document).await?;
@@ -202,7 +204,8 @@ async fn apply(args: &ApplyArgs) -> CommandResult {
         room = outcome.room.filter(|_| !args.query.json).map(|room| (room, name));
     }
     if let Some((TenantRoom { entries, tenants, .. }, name)) = room {
-        let (entries, tenants) = (grouped(entries), counted(tenants as usize, "more tenant"));
+        let entries = grouped(entries);
+        let tenants = counted(tenants as usize, "more tenant");
         let text = format!(
             "room: {entries} entries are not reserved in all shards together, and {tenants} like \
              {name} would fit. `nearstate capacity` makes more room, and so does a lower \

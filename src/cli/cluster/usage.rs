@@ -97,7 +97,8 @@ pub(in crate::cli) async fn run(args: &UsageArgs) -> CommandResult {
 
 fn notes(sheet: &UsageSheet) -> impl Iterator<Item = String> {
     let gap = |UsageGapLine { kind, node, from, until, length_ms, .. }: &UsageGapLine| {
-        let (node, length) = (printable(node), span(*length_ms));
+        let node = printable(node);
+        let length = span(*length_ms);
         match *kind {
             "clock" => {
                 format!("clock: that of {node} jumped from {from} to {until}; all is counted")

@@ -92,7 +92,9 @@ fn print_kernel_line(at_node: &NodeLine) {
         (None, None) => "forwards it in the kernel".to_owned(),
     };
     println!("    kernel    {node} {verdict}");
-    let (source, destination, idle) = (line.source, line.destination, seconds(line.idle_ms));
+    let source = line.source;
+    let destination = line.destination;
+    let idle = seconds(line.idle_ms);
     println!("              as {source} -> {destination}; the line was last used {idle} ago");
 }
 

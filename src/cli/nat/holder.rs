@@ -114,7 +114,8 @@ fn table(holders: &[NatHolder]) -> TextTable {
         holding.extend(holder.first_port.zip(holder.last_port).map(|(a, b)| format!(" {a}-{b}")));
         holding.extend(holder.remote.iter().map(|remote| format!(" with {remote}")));
         let time = |time: &Option<String>| time.clone().unwrap_or_else(|| "-".to_owned());
-        let (host, tenant) = (holder.host.clone(), holder.tenant.clone());
+        let host = holder.host.clone();
+        let tenant = holder.tenant.clone();
         table.row(vec![host, tenant, holding, time(&holder.given), time(&holder.freed)], None);
     }
     table

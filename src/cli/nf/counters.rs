@@ -81,7 +81,8 @@ async fn read(
     filter: &CounterFilter,
     limit: usize,
 ) -> Result<Listing, RequestError> {
-    let (mut listing, mut after) = (Listing::default(), None);
+    let mut listing = Listing::default();
+    let mut after = None;
     while !listing.is_all && listing.counters.len() < limit {
         let page = client.function_counters(filter, after, limit - listing.counters.len()).await?;
         listing.counters.extend(page.counters);

@@ -44,7 +44,8 @@ impl NewAlerts {
 
 impl View for NewAlerts {
     async fn round(&mut self, watch: &mut Watch<'_>) -> Result<Gaps, RequestError> {
-        let (cursor, limit) = (self.place.cursor(), self.place.limit(watch));
+        let cursor = self.place.cursor();
+        let limit = self.place.limit(watch);
         let mut list = watch.client.recent_alerts(&watch.filter, &cursor, limit).await?;
         if self.place.is_first() && watch.client.signatures().await.is_ok_and(lacks_rules) {
             eprintln!("note: the chain has no rules of `ips`, so no new alerts are raised");

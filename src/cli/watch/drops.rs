@@ -17,7 +17,8 @@ impl NewDrops {
 
 impl View for NewDrops {
     async fn round(&mut self, watch: &mut Watch<'_>) -> Result<Gaps, RequestError> {
-        let (cursor, limit) = (self.0.cursor(), self.0.limit(watch));
+        let cursor = self.0.cursor();
+        let limit = self.0.limit(watch);
         let mut list = watch.client.recent_drops(&watch.filter, &cursor, limit).await?;
         list.drops.retain(|drop| !self.0.is_old(&drop.node, drop.at_ms));
         let titles = columns(TITLES.map(str::to_owned));

@@ -33,7 +33,8 @@ impl FlowMachine {
     }
 
     pub(super) fn release_rested(&mut self, owner: Owner, at: u8, slot: SlotId) {
-        let (now_ms, mut freed) = (self.time_ms, Vec::new());
+        let now_ms = self.time_ms;
+        let mut freed = Vec::new();
         let tell = &mut |block, holder| freed.push((block, holder));
         self.slot_pool(owner, at, slot).1.release_rested_with(now_ms, tell);
         for (block, holder) in freed {

@@ -54,8 +54,10 @@ impl FlowMachine {
     }
 
     fn holder_note(&self, now: Time, pass: &mut HolderPass) -> Option<SeenNote> {
-        let (cell, marks) = (pass.next_cell, self.table.marks()?);
-        let (mark, reported) = (marks.get(cell)?, marks.reported(cell));
+        let cell = pass.next_cell;
+        let marks = self.table.marks()?;
+        let mark = marks.get(cell)?;
+        let reported = marks.reported(cell);
         pass.latest_mark = pass.latest_mark.max(mark);
         let has_tally = !marks.tally(cell).is_zero();
         if !has_tally && mark <= reported.max(pass.since) {

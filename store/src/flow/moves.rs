@@ -363,7 +363,8 @@ impl FlowMachine {
     fn pools_of_moved(&self, bytes: &[u8], slot: SlotId) -> Result<Vec<FittedPool>, MoveReply> {
         const WRONG: MoveReply = MoveReply::Impossible(Obstacle::Contradiction);
         let wrong = |_| WRONG;
-        let (mut pools, mut names) = (Vec::new(), BTreeSet::new());
+        let mut pools = Vec::new();
+        let mut names = BTreeSet::new();
         let mut reader = ByteReader(bytes);
         let time_ms = reader.u64().map_err(wrong)?;
         for _ in 0..reader.u32().map_err(wrong)? {

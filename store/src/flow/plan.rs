@@ -219,7 +219,8 @@ impl FlowMachine {
         number: usize,
         take: &Take,
     ) -> Result<(), Refusal> {
-        let (owner, slot) = (self.owner_of(transaction, take.nat())?, transaction.slot);
+        let owner = self.owner_of(transaction, take.nat())?;
+        let slot = transaction.slot;
         plan.use_pools_of(owner)?;
         let (at, elsewhere) = self.ports(owner).row_for(slot, take)?;
         let now_ms = self.time_ms();

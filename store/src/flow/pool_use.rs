@@ -69,7 +69,8 @@ impl FlowMachine {
             let Some(run) = self.run_of(tenant) else { return usage };
             slots.retain(|slot| run.contains(*slot));
         }
-        let (ports, mut holders) = (self.ports(owner), BTreeMap::new());
+        let ports = self.ports(owner);
+        let mut holders = BTreeMap::new();
         for row in ports.specs {
             if usage.pools.iter().all(|it| it.pool != row.nat()) {
                 usage.pools.push(self.count_rows(ports, row, &slots, &mut holders));

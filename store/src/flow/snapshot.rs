@@ -65,7 +65,8 @@ impl FlowMachine {
         let large_bytes = self.large.section_bytes();
         let extras =
             Extras { pools: &self.specs, tenants: &self.tenants, has_large: large_bytes > 0 };
-        let (sections, further) = (extras.write_head(&mut front), extras.contents());
+        let sections = extras.write_head(&mut front);
+        let further = extras.contents();
         snapshot_format::write_section(&mut front, 1, &snapshot_format::write_meta(&self.meta()));
         let entries_bytes = snapshot_format::entries_bytes(self.table.len());
         let mut section = Section::begin(&mut front, 2, entries_bytes);
@@ -255,7 +256,8 @@ fn read_pools(
     mut reader: ByteReader<'_>,
     may_have: impl Fn(SlotId) -> bool,
 ) -> Result<Vec<FittedPool>, &'static str> {
-    let (mut pools, mut names) = (Vec::new(), BTreeSet::new());
+    let mut pools = Vec::new();
+    let mut names = BTreeSet::new();
     for _ in 0..reader.u32()? {
         let fitted = StoredPool::read(&mut reader)?.fit(specs, tenants)?;
         let PoolName { owner, row, slot, .. } = fitted.name;

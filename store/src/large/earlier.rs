@@ -67,12 +67,15 @@ mod tests {
 
     #[test]
     fn changes_during_a_snapshot_leave_untouched_bytes_in_place() {
-        let (key, mut area, mut edit) = (Key([1; 5]), LargeArea::default(), LargeEdit::new());
+        let key = Key([1; 5]);
+        let mut area = LargeArea::default();
+        let mut edit = LargeEdit::new();
         let quota = LargeQuota::new(Address::default(), u64::MAX, u64::MAX);
         edit.begin(key, quota);
         edit.write(0, &[1; 9000]).unwrap();
         area.apply(&edit.view().unwrap());
-        let (mut expected, mut section) = (Vec::new(), Vec::new());
+        let mut expected = Vec::new();
+        let mut section = Vec::new();
         area.write_value(&key, &mut expected);
         area.begin_copy();
         edit.begin(key, quota);

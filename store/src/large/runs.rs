@@ -86,7 +86,8 @@ impl Runs {
     pub(crate) fn within(&self, range: Range<u64>) -> impl Iterator<Item = Stored<'_>> {
         let Range { start, end } = range;
         self.touching(start..end.max(start)).filter_map(move |(first, ring)| {
-            let (from, to) = (start.max(first), end.min(end_of(first, ring)));
+            let from = start.max(first);
+            let to = end.min(end_of(first, ring));
             let length = to.checked_sub(from).filter(|length| *length > 0)?;
             let skipped = (from - first) as usize;
             let (front, back) = ring.as_slices();
@@ -204,7 +205,8 @@ impl Runs {
 
     fn clear(&mut self, range: Range<u64>, spare: &mut Ring) {
         if let Some((&start, ring)) = self.rings.range_mut(..range.start).next_back() {
-            let (end, kept) = (end_of(start, ring), range.start - start);
+            let end = end_of(start, ring);
+            let kept = range.start - start;
             self.bytes -= end.min(range.end).saturating_sub(range.start);
             if end > range.end {
                 let back = split(ring, kept as usize..(range.end - start) as usize);

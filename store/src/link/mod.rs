@@ -187,7 +187,8 @@ pub(crate) async fn run_link(context: LinkContext, queues: Arc<Queues>, bell: Ar
         context.send(&mut fresh, &in_flight);
         while queues.used.pop().is_some() {}
         while let Some(load) = queues.loads.pop() {
-            let (context, turns) = (context.clone(), load_turns.clone());
+            let context = context.clone();
+            let turns = load_turns.clone();
             let loaded =
                 async move { Attempt::Load(load.token, context.load(&load, &turns).await) };
             in_flight.push(Box::pin(loaded));

@@ -112,7 +112,8 @@ impl LinkContext {
     ) -> bool {
         let mut used = boot_now();
         let mut pass = HolderPass { since: used, ..HolderPass::default() };
-        let (mut next, mut is_whole) = (Instant::now() + PASS_EVERY, true);
+        let mut next = Instant::now() + PASS_EVERY;
+        let mut is_whole = true;
         while !pass.is_last {
             sleep_until(next).await;
             next = Instant::now() + PASS_EVERY;
@@ -140,7 +141,8 @@ impl LinkContext {
     pub(crate) async fn report(&self, shard: &Shard, pass: &mut HolderPass) -> bool {
         let Some(reads) = &shard.replica.reads else { return true };
         let following = reads.table.following();
-        let (mut notes, mut outbox) = (Vec::new(), Outbox::default());
+        let mut notes = Vec::new();
+        let mut outbox = Outbox::default();
         let mut is_whole = true;
         loop {
             let mut now = Time(0);

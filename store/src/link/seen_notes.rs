@@ -372,8 +372,10 @@ mod tests {
 
     #[test]
     fn the_last_counts_are_reported_although_no_packet_follows() {
-        let (queue, mut recent_flows) = (NoteQueue::new(), RecentFlows::new(0, 0));
-        let (key, now) = (Key([1, 7, 0, 0, 0]), Time::from_ms(1_000));
+        let queue = NoteQueue::new();
+        let mut recent_flows = RecentFlows::new(0, 0);
+        let key = Key([1, 7, 0, 0, 0]);
+        let now = Time::from_ms(1_000);
         for bytes in [100, 200] {
             recent_flows.note(&queue, ShardId(1), &key, now, Tally::packet(bytes));
         }

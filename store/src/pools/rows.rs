@@ -141,7 +141,8 @@ mod tests {
         let nat = |id| PoolSpec::new(PoolId(id), address(id), 64, 4).unwrap();
         let row = |nat: PoolSpec, id| nat.another_row(PoolId(id), address(id)).unwrap();
         let pools = [nat(0), nat(1), row(nat(1), 2), row(nat(0), 3), row(nat(1), 4)];
-        let (holder, wish) = ([1; 16], Wish::Any);
+        let holder = [1; 16];
+        let wish = Wish::Any;
         let take = Take { pool: PoolId(1), protocol: 17, holder, like_port: 0xffff, dice: 0, wish };
         let rows = |take: Take| Vec::from_iter(take.rows_among(&pools).map(|(at, _)| at));
         assert_eq!(rows(take), [1, 2, 4]);

@@ -209,7 +209,8 @@ impl Replica {
             }
         };
         let machine = machine.with_reads(reads.clone());
-        let (handle, kept) = (machine.handle(), log.clone());
+        let handle = machine.handle();
+        let kept = log.clone();
         let raft =
             SeededRuntime::scope(seed, Raft::new(node.0, Arc::new(config), network, log, machine))
                 .await

@@ -156,7 +156,8 @@ impl PeerClient {
         rpc: &AppendEntriesRequest<Types>,
         ttl: Duration,
     ) -> impl Future<Output = Result<AppendEntriesResponse<Types>, RPCError<Types>>> + use<> {
-        let (mut sent, mut heartbeat) = (None, None);
+        let mut sent = None;
+        let mut heartbeat = None;
         let asked = (!self.absent.contains(self.target)).then(|| {
             self.check_not_paused()?;
             let mut append = convert::append_to_wire(rpc);

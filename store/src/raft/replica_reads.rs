@@ -89,7 +89,8 @@ impl ReplicaReads {
             return;
         }
         if AnyMutant::MarksAfterAnswer.is_present() {
-            let (reads, entries) = (self.clone(), entries.to_vec());
+            let reads = self.clone();
+            let entries = entries.to_vec();
             tokio::spawn(async move {
                 sleep(Duration::from_millis(1)).await;
                 reads.note_changes(&entries);

@@ -37,7 +37,8 @@ impl Store {
     #[must_use]
     pub fn replica_leases(&self, shard: ShardId) -> Option<ReplicaLeases> {
         let reads = self.shards.get(&shard)?.replica.reads.as_ref()?;
-        let (now, following) = (boot_now(), reads.table.following());
+        let now = boot_now();
+        let following = reads.table.following();
         let holders = reads.holders();
         Some(ReplicaLeases {
             is_held: now < reads.table.replica_lease_end(),

@@ -109,7 +109,8 @@ impl Store {
             }
         }
         self.share_pools(order, &mut copied).await?;
-        let (mut rounds, mut large_bytes) = (0, 0);
+        let mut rounds = 0;
+        let mut large_bytes = 0;
         while rounds < ROUNDS_MAX {
             let (piece, is_all) = self.next_piece(order).await?;
             let items = piece.items();

@@ -63,7 +63,8 @@ mod tests {
 
     #[test]
     fn a_key_changes_until_its_last_entry_is_applied() {
-        let (one, two) = (Key([1; 5]), Key([2; 5]));
+        let one = Key([1; 5]);
+        let two = Key([2; 5]);
         let mut keys = ChangingKeys::default();
         assert!(keys.add(one, LogIndex(5)) && keys.add(two, LogIndex(6)));
         // The second of these comes from a new leader with a shorter log.

@@ -85,7 +85,8 @@ impl TableExport {
     }
 
     fn change_ends(&self, change: impl FnOnce(&mut LeaseEnds)) {
-        let (mut ends, words) = (lock(&self.ends), self.standing.words());
+        let mut ends = lock(&self.ends);
+        let words = self.standing.words();
         change(&mut ends);
         words[IS_REPLICA].store((ends.of_follower > ends.of_owner).into(), Ordering::Relaxed);
         words[LEASE].store(ends.of_owner.max(ends.of_follower).0, Ordering::SeqCst);

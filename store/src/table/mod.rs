@@ -83,7 +83,8 @@ fn new_lifetimes(cells: u32, export: Option<&TableExport>) -> Result<Lifetimes, 
     let lives = match export.map(TableExport::marks) {
         None => Lifetimes::new(cells),
         Some(marks) if marks.all().len() < cells as usize => {
-            let (needed, found) = (bytes(cells as usize), bytes(marks.all().len()));
+            let needed = bytes(cells as usize);
+            let found = bytes(marks.all().len());
             return Err(TableError::TooSmall { needed, found });
         }
         Some(marks) => Lifetimes::with_marks(cells, marks.clone()),

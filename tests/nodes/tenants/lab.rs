@@ -53,7 +53,7 @@ fn each_measurement_of_tenants_gives_its_figures() {
 fn tenants_in_the_kernel_path_stay_apart_through_changes_and_a_kill() {
     if !nearstate_test_needs::root()
         || !nearstate_test_needs::tcx()
-        || !nearstate_test_needs::programs(&["ip", "ethtool"])
+        || !nearstate_test_needs::programs(&["ip", "tc", "ethtool", "nft", "sysctl"])
     {
         return;
     }

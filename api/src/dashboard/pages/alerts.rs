@@ -32,7 +32,9 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
 }
 
 async fn content(viewer: &Viewer, query: &ListQuery) -> Result<Markup, Problem> {
-    let (filter, start, client) = (query.filter()?, AlertCursor::default(), &viewer.client);
+    let filter = query.filter()?;
+    let start = AlertCursor::default();
+    let client = &viewer.client;
     let both =
         async { tokio::join!(client.recent_alerts(&filter, &start, ROWS), client.signatures()) };
     let (list, report) = viewer.paced_for_tenants(both).await?;

@@ -42,7 +42,8 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
 
 /// Shows the ports of a tenant. It has no forecast, because servers keep no earlier readings.
 pub(in crate::dashboard) async fn show_ports(viewer: Viewer) -> Response {
-    let (client, scope) = (&viewer.client, &viewer.scope);
+    let client = &viewer.client;
+    let scope = &viewer.scope;
     let asking = async {
         tokio::try_join!(client.nat_pools(Duration::ZERO), client.nat_subscribers(SUBSCRIBERS_MAX))
     };

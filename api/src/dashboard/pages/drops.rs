@@ -31,7 +31,8 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
 }
 
 async fn content(viewer: &Viewer, query: &ListQuery) -> Result<Markup, Problem> {
-    let (filter, start) = (query.filter()?, DropCursor::default());
+    let filter = query.filter()?;
+    let start = DropCursor::default();
     let list = viewer.paced_for_tenants(viewer.client.recent_drops(&filter, &start, ROWS));
     let (list, by_reason) = tokio::join!(list, by_reason(viewer, query));
     let list = viewer.caller.shown(list??);

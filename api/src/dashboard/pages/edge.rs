@@ -56,7 +56,8 @@ async fn of_cluster(
 async fn lists(Viewer { api, caller, client, scope, .. }: &Viewer) -> Result<Markup, Problem> {
     let asked = async { tokio::join!(client.edge_sessions(), client.edge_routes(None, ROWS)) };
     let (sessions, routes) = api.paced(caller, asked).await?;
-    let (sessions, routes) = (caller.shown(sessions?), caller.shown(routes?));
+    let sessions = caller.shown(sessions?);
+    let routes = caller.shown(routes?);
     Ok(html! {
         section.card {
             h2 { "Sessions" }

@@ -84,7 +84,9 @@ mod tests {
 
     #[test]
     fn a_link_adds_its_term_once_and_begins_the_list_again() {
-        let (filter, view, cursor) = ("udp a=1".into(), "top".into(), "7".into());
+        let filter = "udp a=1".into();
+        let view = "top".into();
+        let cursor = "7".into();
         let query = ListQuery { filter, view, cursor, scope: Scope::default() };
         assert_eq!(query.narrowed("/x", "b=2"), "/x?filter=udp+a%3D1+b%3D2&view=top");
         assert_eq!(query.narrowed("/x", "a=1"), "/x?filter=udp+a%3D1&view=top");

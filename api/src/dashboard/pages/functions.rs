@@ -85,7 +85,8 @@ fn link_to(function: &str, scope: &Scope) -> Markup {
 }
 
 fn counters(page: &CounterPage, choice: &Choice) -> Markup {
-    let (scope, line) = (&choice.scope, format!("nearstate nf counters {}", choice.function));
+    let scope = &choice.scope;
+    let line = format!("nearstate nf counters {}", choice.function);
     let rows = html! {
         @for (at, counter) in page.counters.iter().enumerate() {
             @let is_repeated = at > 0 && page.counters[at - 1].meaning() == counter.meaning();

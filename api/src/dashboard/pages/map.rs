@@ -30,7 +30,8 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
 }
 
 fn view(snapshot: &Snapshot, may_change: bool) -> Markup {
-    let (nodes, status) = (Nodes::new(snapshot), &snapshot.status);
+    let nodes = Nodes::new(snapshot);
+    let status = &snapshot.status;
     let findings = status.findings();
     let moves = status.moves();
     html! {
@@ -119,7 +120,8 @@ fn slots(snapshot: &Snapshot, nodes: &Nodes<'_>) -> Markup {
     let block = |shard: &ShardId| {
         let squares = (nodes.slots_of(*shard) as usize).div_ceil(per_square);
         let path = (0..squares).fold(String::new(), |mut path, at| {
-            let (column, row) = (columns + at / SQUARES_PER_COLUMN, at % SQUARES_PER_COLUMN);
+            let column = columns + at / SQUARES_PER_COLUMN;
+            let row = at % SQUARES_PER_COLUMN;
             let _ = write!(path, "M{} {}h4v4h-4z", column * 5, row * 5);
             path
         });

@@ -31,7 +31,9 @@ async fn content(Viewer { api, caller, .. }: &Viewer) -> Result<Markup, Problem>
         )
     };
     let (bgp, neighbours, routes) = api.paced(caller, asked).await?;
-    let (bgp, neighbours, routes) = (bgp?, neighbours?, routes?);
+    let bgp = bgp?;
+    let neighbours = neighbours?;
+    let routes = routes?;
     Ok(html! {
         (card("BGP", &bgp.tables(), &bgp.nodes, "nearstate bgp"))
         (card("Links", &neighbours.tables(), &neighbours.nodes, "nearstate neighbours"))

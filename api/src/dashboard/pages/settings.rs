@@ -61,7 +61,8 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
 }
 
 async fn content(viewer: &Viewer, is_pending: bool) -> Result<Markup, Problem> {
-    let (Selection { version }, client) = (viewer.query()?, viewer.api.client());
+    let Selection { version } = viewer.query()?;
+    let client = viewer.api.client();
     let (shown, history, doubt) =
         tokio::join!(client.settings(version), client.settings_history(), viewer.api.doubt());
     let shown = shown?;

@@ -42,7 +42,8 @@ pub(super) fn about(
     side: &str,
 ) -> String {
     let destination = destination.map(|end| end.to_string()).unwrap_or_default();
-    let (name, source) = (Named(protocol).to_string(), source.to_string());
+    let name = Named(protocol).to_string();
+    let source = source.to_string();
     let name = if NamedFlow::parse_protocol(&name).is_ok() { name } else { protocol.to_string() };
     let fields =
         [("protocol", &*name), ("source", &source), ("destination", &destination), ("side", side)];

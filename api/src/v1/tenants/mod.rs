@@ -62,8 +62,10 @@ async fn get_tenant(
     Path(named): Path<Named>,
 ) -> Result<Versioned<CurrentTenant>, Problem> {
     let visit = caller.visit(&api, &named.tenant).await?;
-    let (status, record) = (visit.status().await?, &visit.tenant.record);
-    let (document, files) = (record.version.document.clone(), record.files.clone());
+    let status = visit.status().await?;
+    let record = &visit.tenant.record;
+    let document = record.version.document.clone();
+    let files = record.files.clone();
     Ok(Versioned(record.version.number, CurrentTenant { status, document, files }))
 }
 

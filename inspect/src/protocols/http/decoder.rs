@@ -27,7 +27,8 @@ pub(super) struct Decoder {
 
 impl Decoder {
     pub(super) fn new() -> Self {
-        let (at, framing) = (0, Framing::length(0));
+        let at = 0;
+        let framing = Framing::length(0);
         Self {
             at,
             framing,

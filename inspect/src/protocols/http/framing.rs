@@ -73,7 +73,8 @@ impl Framing {
         bytes_max: u64,
         mut on_data: impl FnMut(Data<'_, '_>),
     ) -> u64 {
-        let (mut at, end) = (from, from + input.after(from).min(bytes_max));
+        let mut at = from;
+        let end = from + input.after(from).min(bytes_max);
         while at < end && !self.is_over() {
             let data_bytes = self.data_bytes().min(end - at);
             if data_bytes > 0 {

@@ -205,7 +205,8 @@ impl Head {
     }
 
     fn add_line(&mut self, name: &[u8], value: &[u8]) {
-        let (name, index) = (name.trim_ascii(), self.lines.len());
+        let name = name.trim_ascii();
+        let index = self.lines.len();
         if index == self.lines.capacity() {
             return;
         }
@@ -216,7 +217,8 @@ impl Head {
                 self.text[self.lines[field.first_line].name.clone()].eq_ignore_ascii_case(name)
             }),
         };
-        let (name, value) = (self.push(name), self.push(value.trim_ascii()));
+        let name = self.push(name);
+        let value = self.push(value.trim_ascii());
         let name_bytes = name.len();
         self.lines.push(Line { name, value, next: None });
         match earlier {
@@ -241,7 +243,8 @@ impl Head {
         let head_start = self.text.len();
         self.repeat(0..start_line_bytes, b"\r\n");
         for index in 0..self.fields.len() {
-            let (start, first) = (self.text.len(), self.fields[index].first_line);
+            let start = self.text.len();
+            let first = self.fields[index].first_line;
             self.repeat(self.lines[first].name.clone(), b": ");
             let mut line = Some(first);
             while let Some(Line { value, next, .. }) = line.map(|line| &self.lines[line]) {
@@ -309,7 +312,8 @@ impl Head {
 
     /// Writes the target or the host. The host of an absolute target overrides the field.
     fn normalize(&self, buffer: Buffer, out: &mut Vec<u8>) {
-        let (target, field) = (self.target(), self.value(HOST).unwrap_or_default());
+        let target = self.target();
+        let field = self.value(HOST).unwrap_or_default();
         match (buffer, target.authority) {
             (Buffer::HttpUri, _) => uri::normalize(target.rest, out),
             (_, Some(authority)) => uri::normalize_host(authority, out),

@@ -64,7 +64,8 @@ pub(super) struct Inflater {
 
 impl Inflater {
     pub(super) fn new() -> Self {
-        let (core, buffer) = (Box::default(), vec![0; BODY_BYTES_MAX].into());
+        let core = Box::default();
+        let buffer = vec![0; BODY_BYTES_MAX].into();
         Self {
             coding: Coding::Identity,
             stage: Stage::Done,

@@ -287,7 +287,8 @@ impl Http {
         let index = heads.claim(key).index;
         let head = heads.get_mut(index);
         head.parse(context.input.peek(key.offset, key.head_bytes as usize), self.is_server);
-        let (mut framing, present) = (head.framing(), head.present());
+        let mut framing = head.framing();
+        let present = head.present();
         let mut is_tunnel = false;
         if self.is_server {
             let status = head.status();
@@ -305,7 +306,8 @@ impl Http {
             is_tunnel |= framing.step == Step::Done && head.may_begin_tunnel();
         }
         let body = Body::new(head, framing, key.head_bytes);
-        let (application, offset) = (Application::Http, key.offset);
+        let application = Application::Http;
+        let offset = key.offset;
         let head = LazyHead::new(heads, context.input.stream, key, self.is_server);
         let content = Content::Http { head, piece: None };
         (context.visit)(&mut Message { application, offset, present, content });
@@ -326,6 +328,7 @@ fn scan_room(cursor: &Cursor) -> usize {
 
 /// Returns the key of the held message.
 fn key(cursor: &Cursor, head_bytes: u32, context: &Context<'_>) -> Key {
-    let (cache_id, direction) = (context.input.cache_id, context.packet.direction);
+    let cache_id = context.input.cache_id;
+    let direction = context.packet.direction;
     Key { cache_id, direction, offset: cursor.start(), head_bytes }
 }

@@ -120,7 +120,8 @@ fn decode_character(bytes: &[u8]) -> (u8, usize) {
 
 /// Replaces UTF-8, backslashes and repeated slashes. Returns the new length.
 fn simplify_bytes(path: &mut [u8]) -> usize {
-    let (mut read, mut written) = (0, 0);
+    let mut read = 0;
+    let mut written = 0;
     while read < path.len() {
         let (byte, length) = decode_character(&path[read..]);
         let byte = if byte == b'\\' { b'/' } else { byte };
@@ -135,7 +136,8 @@ fn simplify_bytes(path: &mut [u8]) -> usize {
 
 /// Follows RFC 3986, section 5.2.4, but a last dot segment leaves no slash. Returns the length.
 fn remove_dot_segments(path: &mut [u8]) -> usize {
-    let (mut read, mut written) = (0, 0);
+    let mut read = 0;
+    let mut written = 0;
     while read < path.len() {
         let end = memchr(b'/', &path[read + 1..]).map_or(path.len(), |slash| read + 1 + slash);
         match &path[read..end] {

@@ -85,8 +85,11 @@ impl<'a> Steps<'a> {
             multiplier: 1,
             alignment: 1,
         };
-        let (mut is_relative, mut base, mut post_offset) = (false, JumpBase::Number, 0);
-        let (mut is_text, mut radix) = (false, 0);
+        let mut is_relative = false;
+        let mut base = JumpBase::Number;
+        let mut post_offset = 0;
+        let mut is_text = false;
+        let mut radix = 0;
         for part in rest {
             match first_word(part) {
                 ("relative", "") => is_relative = true,

@@ -37,7 +37,8 @@ fn finding(line: &str) -> Option<Finding> {
         let port = event[format!("{name}_port")].as_u64().unwrap_or(0) as u16;
         Some(std::net::SocketAddr::new(event[format!("{name}_ip")].as_str()?.parse().ok()?, port))
     };
-    let (a, b) = (end("src")?, end("dest")?);
+    let a = end("src")?;
+    let b = end("dest")?;
     let flow = format!("{} {} {}", event["proto"].as_str()?, a.min(b), a.max(b));
     Some(Finding { sid: event["alert"]["signature_id"].as_u64()?, flow })
 }

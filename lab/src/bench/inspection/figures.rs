@@ -142,7 +142,8 @@ impl fmt::Display for InspectionFigures {
         let Some(Differences { equal, only_nearstate, only_suricata }) = &self.alerts else {
             return Ok(());
         };
-        let (ours, theirs) = (only_nearstate.len(), only_suricata.len());
+        let ours = only_nearstate.len();
+        let theirs = only_suricata.len();
         writeln!(
             f,
             "\nalerts by rule and flow: {equal} equal, {ours} only here, {theirs} only of Suricata"

@@ -24,7 +24,8 @@ const SERVER: Endpoint = Endpoint::v4([192, 0, 2, 80], 80);
 
 /// Reads the mended packets of a capture.
 pub(super) fn read(path: &Path) -> Result<Frames, Failure> {
-    let (mut source, mut frames) = (Source::open(path, FRAME_BYTES_MAX, false)?, Frames::default());
+    let mut source = Source::open(path, FRAME_BYTES_MAX, false)?;
+    let mut frames = Frames::default();
     while let Some((_, packet)) = source.next()? {
         frames.push(&packet.bytes, packet.original_len, packet.time_ns / 1_000);
         check_size(&frames)?;

@@ -90,7 +90,8 @@ impl InspectionBench {
         let loaded = signatures_of(&config).ok_or("the chain has no rules")?;
         let (pipe, own_alerts) = mix.in_process(chain)?;
         self.write("nearstate.eve.json", &own_alerts)?;
-        let (one, idle_node) = (mix.on_nodes(1)?, idle.on_nodes(1)?);
+        let one = mix.on_nodes(1)?;
+        let idle_node = idle.on_nodes(1)?;
         let mut capture = Costs::of(&mix, Cost::of(&mix.on_nodes(NODES_FOR_KILL)?));
         (capture.pipe, capture.one_node) = (Some(pipe), Some(Cost::of(&one)));
         let mut bulk_costs = Costs::of(&bulk, Cost::of(&bulk.on_nodes(NODES_FOR_KILL)?));
@@ -101,7 +102,8 @@ impl InspectionBench {
         let suricata = Suricata::find(&self.directory).filter(|_| self.compares);
         let mut alerts = None;
         if let Some(suricata) = &suricata {
-            let (run, idle) = (suricata.run(&mix)?, suricata.run(&idle)?);
+            let run = suricata.run(&mix)?;
+            let idle = suricata.run(&idle)?;
             memory.suricata_bytes = Some(run.private_bytes.saturating_sub(idle.private_bytes));
             capture.suricata = Some(run.cost);
             bulk_costs.suricata = Some(suricata.run(&bulk)?.cost);
@@ -137,8 +139,10 @@ impl Load {
 
     /// Returns the cost in this process, at the times of the capture, and the lines of EVE.
     fn in_process(&self, chain: Chain) -> Result<(Cost, String), Failure> {
-        let (script, mut replay) = (&self.script, LocalReplay::new(chain)?);
-        let (mut lines, before) = (Vec::new(), own_processor_time());
+        let script = &self.script;
+        let mut replay = LocalReplay::new(chain)?;
+        let mut lines = Vec::new();
+        let before = own_processor_time();
         for number in 0..script.len() as u32 {
             let time_ns = script.at_us(number) * 1_000;
             lines.extend(replay.send(script.side(number), script.frame(number), time_ns));

@@ -31,7 +31,8 @@ struct Prepared {
 }
 
 pub(super) fn measure(rules: &Path) -> Result<Vec<Released>, Failure> {
-    let (rules, depth_bytes) = (vec![rules.to_owned()], Some(DEPTH_BYTES as u32));
+    let rules = vec![rules.to_owned()];
+    let depth_bytes = Some(DEPTH_BYTES as u32);
     let wanted = InspectSettings { rules, depth_bytes, ..InspectSettings::default() };
     let compare = |names: &[&str]| {
         let (_, inspecting) =
@@ -49,7 +50,8 @@ pub(super) fn measure(rules: &Path) -> Result<Vec<Released>, Failure> {
 
 impl Prepared {
     fn new(chain: Chain) -> Result<Self, Failure> {
-        let (mut node, mut packets) = (LocalNode::new(chain)?, Vec::new());
+        let mut node = LocalNode::new(chain)?;
+        let mut packets = Vec::new();
         let mut send = |side, frame: Vec<u8>| {
             node.push(side, &frame);
             node.flush();

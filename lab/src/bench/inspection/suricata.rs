@@ -60,7 +60,9 @@ impl Suricata {
             command.stdin(Stdio::null()).stderr(writer.try_clone()?).stdout(writer).spawn()?;
         // The command keeps the pipe open.
         drop(command);
-        let (mut started, mut stopped, mut lines) = (None, None, Vec::new());
+        let mut started = None;
+        let mut stopped = None;
+        let mut lines = Vec::new();
         for line in BufReader::new(log).split(b'\n').map_while(Result::ok) {
             let line = String::from_utf8_lossy(&line).into_owned();
             if line.contains(STARTED) {

@@ -84,7 +84,8 @@ impl Series {
         let point = |at: usize| (f64::from(self.points[at].0) / 100.0, self.points[at].1.ns);
         let last = self.points.len() - 1;
         let upper = (1..last).find(|at| point(*at).0 >= share).unwrap_or(last);
-        let ((from, from_ns), (to, to_ns)) = (point(upper - 1), point(upper));
+        let (from, from_ns) = point(upper - 1);
+        let (to, to_ns) = point(upper);
         from_ns + (to_ns - from_ns) * (share - from) / (to - from)
     }
 

@@ -221,7 +221,8 @@ impl<'a> Run<'a> {
     fn measured<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
         let pids = self.progress.pids.clone();
         let time = || pids.iter().copied().map(processor_time).sum::<Duration>();
-        let (private_bytes, before) = (pids.iter().copied().map(private_bytes).sum(), time());
+        let private_bytes = pids.iter().copied().map(private_bytes).sum();
+        let before = time();
         let result = work(self);
         self.progress.usage =
             Usage { processor_time: time().saturating_sub(before), private_bytes };

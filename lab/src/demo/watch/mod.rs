@@ -108,7 +108,8 @@ fn invitation(client: &ClusterClient, server: &ApiServer) -> Result<String, Demo
     "demo".clone_into(&mut request.name);
     let login = runtime.map_err(DemoError::Start)?.block_on(create_login(client, &request));
     let link = login.map_err(dashboard_error)?.link(server.url());
-    let (node, url) = (&client.target().nodes[0], server.url());
+    let node = &client.target().nodes[0];
+    let url = server.url();
     Ok(format!(
         "\nOpen the dashboard; the link works once:\n\n    {link}\n\n\
          Another link:   nearstate login --node {node} --url {url}\n\
@@ -234,7 +235,8 @@ impl Watch {
                 }
             }
             Event::Replaced { name, old, new } => {
-                let (old, new) = (old.0, new.0);
+                let old = old.0;
+                let new = new.0;
                 self.last_kill =
                     Some(format!("{name} (id {old}) is dead, and id {new} replaces it."));
             }

@@ -99,7 +99,8 @@ pub(super) fn run(lab: &Lab, _: &Options) -> Result<LabReport, LabError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(|error| LabError::Failed(error.to_string()))
     };
-    let (control, clients) = (runtime()?, runtime()?);
+    let control = runtime()?;
+    let clients = runtime()?;
     let mut cluster = ElasticCluster::new(lab)?;
     let first = cluster.until("the first node", |view| view.serving().len() == 1);
     control.block_on(cluster.orchestrate(None, first))?;
@@ -210,7 +211,8 @@ fn report(course: &Course, counts: &[Count], bins: &[u64], connections: &[Downlo
     }
     let failures: Vec<&String> =
         connections.iter().filter_map(|one| one.failure.as_ref()).collect();
-    let (broken, all) = (failures.len() as u64, connections.len() as u64);
+    let broken = failures.len() as u64;
+    let all = connections.len() as u64;
     let why = failures.first().map_or_else(String::new, |why| format!("; the first: {why}"));
     let target = course.busy_target * 100.0;
     let note = format!("target {target:.1} % busy; {broken} of {all} connections broken{why}");

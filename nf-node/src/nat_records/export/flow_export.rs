@@ -109,7 +109,8 @@ impl FlowEncoder {
         let template =
             (is_known != Some(true)).then(|| set(if self.is_ipfix { 2 } else { 0 }, &template));
         let sets = [template.unwrap_or_default(), set(id, &data)].concat();
-        let (count, seconds) = (events.len() as u16, (now_ms / 1_000) as u32);
+        let count = events.len() as u16;
+        let seconds = (now_ms / 1_000) as u32;
         let mut out = Vec::new();
         if self.is_ipfix {
             out.extend([10, 16 + sets.len() as u16].map(u16::to_be_bytes).as_flattened());

@@ -60,7 +60,8 @@ impl Exporters {
     pub(super) fn start(status: &Arc<RecordsStatus>) -> Self {
         let (runs, ended) = channel::bounded(0);
         let start = |(at, collector): (usize, &CollectorStatus)| {
-            let (status, ended) = (status.clone(), ended.clone());
+            let status = status.clone();
+            let ended = ended.clone();
             let run = move || Exporter::new(&status, &status.collectors[at]).run(&ended);
             let failed = |error: &io::Error| fail(collector, error);
             thread::Builder::new().name("nat-export".to_owned()).spawn(run).inspect_err(failed).ok()
@@ -298,7 +299,9 @@ impl<'a> Exporter<'a> {
     fn read(&self, day: Day, mut at: u64) -> io::Result<(Vec<Line>, u64)> {
         let mut file = BufReader::new(File::open(self.records.archive.path(day))?);
         file.seek(SeekFrom::Start(at))?;
-        let (mut lines, mut text, mut pieces) = (Vec::new(), Vec::new(), 0);
+        let mut lines = Vec::new();
+        let mut text = Vec::new();
+        let mut pieces = 0;
         while lines.len() < LINES_AT_ONCE && next_line(&mut file, &mut text)? {
             pieces += text.len() as u64;
             if text.ends_with(b"\n") {

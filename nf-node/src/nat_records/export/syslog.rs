@@ -15,7 +15,8 @@ const GAP_PRIORITY: u8 = 16 * 8 + 4;
 
 pub(super) fn encode(lines: &[Line], archive: &Archive, transport: ExportTransport) -> Batch {
     let mut batch = Batch::default();
-    let (node, cluster) = (word(&archive.node), word(&archive.cluster));
+    let node = word(&archive.node);
+    let cluster = word(&archive.cluster);
     for line in lines {
         let (priority, at, kind, text) = match line {
             Line::Given(it) | Line::Freed(it) if it.is_transfer => continue,
@@ -48,7 +49,8 @@ fn fields(record: &Record) -> String {
     text.extend(holding.ports.map(|[first, last]| format!(" ports={first}-{last}")));
     text.extend(holding.protocol.map(|protocol| format!(" protocol={protocol}")));
     text.extend(holding.remote.map(|remote| format!(" remote={remote}")));
-    let (host, tenant) = (holding.subscriber(), word(&holding.tenant));
+    let host = holding.subscriber();
+    let tenant = word(&holding.tenant);
     text += &format!(" host={host} tenant={tenant} shard={shard} index={index}");
     text.extend(is_vague.then_some(" time=vague"));
     text

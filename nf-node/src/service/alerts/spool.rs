@@ -97,7 +97,8 @@ impl Spool {
         let mut has_failed = false;
         loop {
             let mut state = lock(&self.state);
-            let (lines, has_ended) = (core::mem::take(&mut state.lines), state.has_ended);
+            let lines = core::mem::take(&mut state.lines);
+            let has_ended = state.has_ended;
             drop(state);
             let outcome = file.append(&lines);
             let has_recovered = self.account(&lines, &outcome);
@@ -160,7 +161,8 @@ mod tests {
 
     #[test]
     fn a_failing_file_holds_up_no_packet_and_gets_its_backlog_later() {
-        let (directory, spool) = (tempfile::tempdir().unwrap(), Spool::default());
+        let directory = tempfile::tempdir().unwrap();
+        let spool = Spool::default();
         let path = directory.path().join("later/eve");
         let half = "x".repeat(BACKLOG_BYTES_MAX / 2) + "\n";
         let status = std::thread::scope(|scope| {
@@ -180,7 +182,8 @@ mod tests {
 
     #[test]
     fn a_file_that_hangs_counts_as_failing() {
-        let (directory, spool) = (tempfile::tempdir().unwrap(), Spool::default());
+        let directory = tempfile::tempdir().unwrap();
+        let spool = Spool::default();
         let path = directory.path().join("pipe");
         mkfifoat(CWD, &path, Mode::RWXU).unwrap();
         let mut text = String::new();

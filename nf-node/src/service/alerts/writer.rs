@@ -62,7 +62,9 @@ impl AlertWriter {
         host: &str,
         destination: Destination,
     ) -> Result<Self, RegionError> {
-        let (host, bell, has_ended) = (host.to_owned(), Doorbell::new()?, Arc::default());
+        let host = host.to_owned();
+        let bell = Doorbell::new()?;
+        let has_ended = Arc::default();
         let tenants = TenantNames(Arc::new(|_| None));
         let collector = Collector { state, host, tenants, pipes: Vec::new(), bell, has_ended };
         Ok(Self { collector, destination, threads: 0 })
@@ -144,8 +146,11 @@ impl Collector {
     /// Writes the alerts that wait now, and then lets their packets go.
     #[expect(clippy::disallowed_methods, reason = "the edge: lines have microseconds")]
     fn write_waiting(&self) {
-        let (at, at_ms) = (SystemTime::now(), wall_ms());
-        let (mut alerts, mut counts, mut lines) = (Vec::new(), Vec::new(), String::new());
+        let at = SystemTime::now();
+        let at_ms = wall_ms();
+        let mut alerts = Vec::new();
+        let mut counts = Vec::new();
+        let mut lines = String::new();
         let mut names = BTreeMap::new();
         for pipe in &self.pipes {
             let before = alerts.len();

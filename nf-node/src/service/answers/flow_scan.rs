@@ -134,7 +134,8 @@ impl FlowScan {
         let inside = flow.opened_from == Side::Inside;
         let state = firewall_state(flow.state).into();
         let mut listed = FlowRecord { inside, state, ..record(found, source, Some(other)) };
-        let (tenant, protocol) = (found.key.tenant(), found.key.protocol());
+        let tenant = found.key.tenant();
+        let protocol = found.key.protocol();
         // The values of mappings and of balanced flows begin with the other endpoint.
         let target = |key: Key| Some(address(Mapping::decode(&self.table.get(&key)?.value).to));
         if self.functions.nat && !flow.by_own_address {
@@ -337,7 +338,8 @@ mod tests {
     fn parts_without_time_or_room_together_list_each_flow_once() {
         let mut scan = scan(&nat_entries(), NAT, "");
         for (limit, has_time) in [(7, true), (1_000, false)] {
-            let (mut ports, mut next) = (Vec::new(), Some(0));
+            let mut ports = Vec::new();
+            let mut next = Some(0);
             while let Some(from) = next {
                 scan.from = from;
                 let piece = scan.list(limit, || has_time);

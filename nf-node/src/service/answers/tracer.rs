@@ -133,9 +133,11 @@ impl Tracer<'_> {
         side: Side,
         frame: &[u8],
     ) -> Result<LiveAnswer, Refusal> {
-        let (map, all) = (self.state.cluster.view.map(), self.state.served().roster);
+        let map = self.state.cluster.view.map();
+        let all = self.state.served().roster;
         let name_of = |id| all.name_of(id).map_or_else(|| id.to_string(), |name| name.to_string());
-        let (tenant, routing) = (&*served.tenant, &served.routing);
+        let tenant = &*served.tenant;
+        let routing = &served.routing;
         let traced = TracedTenant { tenant, routing, name_of: &name_of };
         let steered = &served.served.chain;
         let tracer =

@@ -76,7 +76,8 @@ struct Observed {
 async fn observe(state: &NodeState, window_ms: u32) -> Result<Observed, Refusal> {
     let cluster = &state.cluster;
     check_settings(cluster)?;
-    let (before, preferences) = (cluster.view.map(), cluster.preferences());
+    let before = cluster.view.map();
+    let preferences = cluster.preferences();
     let nodes = nodes_at_rest(&before, &preferences).map_err(refusal)?;
     let window_ms = window_ms.min(WINDOW_MS_MAX);
     let counts = try_join_all(nodes.iter().map(|node| ask_counts(state, node, window_ms))).await?;
@@ -154,7 +155,8 @@ async fn start(state: &NodeState, plan: &RebalancePlan) -> Result<Epoch, Refusal
         let order = SystemCommand::MoveSlots { slots: slots.clone(), to: ShardId(*to) };
         epoch = cluster.order(&order).await?;
     }
-    let (slots, handovers) = (plan.slots_to_move(), plan.handovers.len());
+    let slots = plan.slots_to_move();
+    let handovers = plan.handovers.len();
     tracing::info!(slots, handovers, new_shards = plan.new_shards.len(), "a rebalance begins");
     Ok(epoch)
 }
@@ -227,7 +229,8 @@ async fn run_rounds(state: &NodeState, interval: Duration) {
         let plan;
         (plan, automatic) = spawn_blocking(decide).await.unwrap_or_default();
         let Some(plan) = plan else { continue };
-        let (now, expected) = (plan.busiest_now(), plan.busiest_expected());
+        let now = plan.busiest_now();
+        let expected = plan.busiest_expected();
         tracing::info!(now, expected, "the load is uneven: the cluster rebalances by itself");
         if let Err(reason) = start(state, &plan).await {
             tracing::warn!(%reason, "the automatic rebalance was not started");

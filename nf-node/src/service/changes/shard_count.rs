@@ -138,7 +138,8 @@ pub(super) async fn add_empty_shards(
     map: Map,
 ) -> Result<(), Refusal> {
     let cluster = &state.cluster;
-    let (now, wanted) = (known.flow_shards(), map.flow_shards());
+    let now = known.flow_shards();
+    let wanted = map.flow_shards();
     let settings = cluster.view.settings();
     let plan = AddressPlan::from_text(&settings.address_plan).map_err(Refusal::for_good)?;
     let version = match plan.formed_shards {

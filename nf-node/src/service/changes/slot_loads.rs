@@ -47,7 +47,8 @@ async fn measure_shard(
     let capacity = state.cluster.running_store()?.entries_max(shard).ok_or_else(missing)?;
     let rules = Arc::new(state.served().default.chain.chain().entry_rules());
     let table = Table { reader, rules };
-    let (began, end) = (boot_now(), Instant::now() + window);
+    let began = boot_now();
+    let end = Instant::now() + window;
     let same = table.clone();
     let first = spawn_blocking(move || FirstScan::new(slots, same.entries())).await;
     let first = first.map_err(Refusal::for_now)?;
@@ -84,7 +85,8 @@ impl Table {
     fn entries(&self) -> impl Iterator<Item = Counted> {
         let mut next = Some(0);
         let pieces = core::iter::from_fn(move || {
-            let (entries_max, cells_max) = (SCAN_ENTRIES_MAX, SCAN_CELLS_MAX);
+            let entries_max = SCAN_ENTRIES_MAX;
+            let cells_max = SCAN_CELLS_MAX;
             let scan = TableScan { from: next?, entries_max, cells_max, slot: None };
             let piece;
             (piece, next) = scan.run(&self.reader);
@@ -189,7 +191,8 @@ mod tests {
     #[test]
     fn entries_that_end_or_were_missed_do_not_distort_a_slot() {
         let first = [mapping(2, 1, 9_000), mapping(3, 1, 100), mapping(4, 2, 50)];
-        let (missed, new) = (mapping(1, 1, 7_000), mapping(5, 1, 4));
+        let missed = mapping(1, 1, 7_000);
+        let new = mapping(5, 1, 4);
         let second = [missed, mapping(3, 1, 130), new, mapping(4, 2, 50)];
         assert_eq!(counts(&first, &second), [(1, 34, 3), (2, 0, 1)]);
     }

@@ -80,7 +80,8 @@ impl Notices {
         self.proposal.send_replace(None);
         self.reign.send_replace(None);
         let last = EdgeStatus::clone(&self.status.borrow());
-        let (sessions, problems) = (Vec::new(), vec![FAILED.to_owned()]);
+        let sessions = Vec::new();
+        let problems = vec![FAILED.to_owned()];
         let status = EdgeStatus { is_speaker: false, is_stuck: true, sessions, problems, ..last };
         self.status.send_replace(Arc::new(status));
     }

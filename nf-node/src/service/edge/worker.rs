@@ -318,7 +318,8 @@ impl EdgeWorker {
         self.look_at = Instant(now.0 + LOOK_NS);
         self.edge.set_clock(now, wall_ms() / 1000);
         let unreadable = self.unreadable.map(|error| error.to_string());
-        let (packets_lost, packets_invalid) = (self.lanes.lost(), self.edge.packets_invalid());
+        let packets_lost = self.lanes.lost();
+        let packets_invalid = self.edge.packets_invalid();
         let log_bytes = self.wiring.log.borrow().bytes() as u64;
         self.wiring.notices.status.send_replace(Arc::new(EdgeStatus {
             is_speaker: self.edge.is_speaker(),

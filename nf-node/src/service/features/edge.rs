@@ -66,7 +66,8 @@ impl Feature for Edge {
 }
 
 fn add_to(scrape: &mut Scrape, state: &NodeState) {
-    let (roster, status) = (state.tenants.roster(), state.edge.status());
+    let roster = state.tenants.roster();
+    let status = state.edge.status();
     if let Some(edge) = &roster.edge {
         scrape.add(Family::EdgeLabels, &[], edge.file.label_range().count().into());
         scrape.add(Family::EdgeLabelsHeld, &[], roster.labels().count() as u64);

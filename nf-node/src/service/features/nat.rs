@@ -22,7 +22,8 @@ impl Feature for Nat {
     fn answer<'a>(&'a self, node: &'a NodeState, asked: Asked<'a>) -> Answering<'a> {
         Box::pin(async move {
             let PortQuestion::TenantPorts { shard } = asked.decode()?;
-            let (shard, store) = (ShardId(shard), node.cluster.running_store()?);
+            let shard = ShardId(shard);
+            let store = node.cluster.running_store()?;
             let counted = store.tenant_pool_usage(shard, asked.tenant.id(), HOLDERS_MAX).await;
             let (usage, closing) = counted.ok_or_else(|| Refusal::for_now("no replica"))?;
             let is_current = node.tables.get(shard).is_some_and(|it| boot_now() < it.lease.until());

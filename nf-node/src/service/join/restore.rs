@@ -133,8 +133,8 @@ pub(crate) async fn install(
     let settings = backup.settings();
     if settings.first().is_some() {
         identity.disk.iter().try_for_each(|disk| disk.save_cluster_settings(&settings))?;
-        let (records, pages) =
-            (backup.file.records().lasting(), core::mem::take(&mut backup.pages));
+        let records = backup.file.records().lasting();
+        let pages = core::mem::take(&mut backup.pages);
         let state = SystemMachine::unformed_with_pages(settings, records, pages);
         form(store, ShardId::SYSTEM, state).await?;
     }

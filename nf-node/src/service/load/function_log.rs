@@ -87,7 +87,8 @@ mod tests {
 
     #[test]
     fn a_flood_is_cut_and_counted_and_leaves_room_for_a_rare_line() {
-        let (log, pipes) = (FunctionLog::default(), [Arc::new(Counters::default())]);
+        let log = FunctionLog::default();
+        let pipes = [Arc::new(Counters::default())];
         let end = Endpoint::v4([10, 0, 0, 1], 53);
         let tuple = FlowTuple { protocol: 17, source: end, destination: end };
         for label in ["flood"; 99].into_iter().chain(["rare"]) {

@@ -111,7 +111,9 @@ mod tests {
     #[test]
     fn a_client_without_pause_gets_its_share_and_an_occasional_one_never_waits() {
         let start = Time::from_ms(5_000);
-        let (mut credit, mut now, mut paid_ns) = (Credit::default(), start, 0);
+        let mut credit = Credit::default();
+        let mut now = start;
+        let mut paid_ns = 0;
         while now < start.plus_ms(100_000) {
             now = now.plus_ns(credit.wait_ns(now));
             let cost_ns = credit.at(now).clamp(CREDIT_NS_MIN, SCAN_NS_MAX) + 1_000_000;

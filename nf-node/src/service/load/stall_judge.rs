@@ -117,7 +117,8 @@ mod tests {
 
     impl Node {
         fn new() -> Self {
-            let (judge, status) = (StallJudge::new(500), StallStatus::default());
+            let judge = StallJudge::new(500);
+            let status = StallStatus::default();
             let mut node =
                 Self { judge, now: Time(0), beats: [0; 2], status, is_in_minority: true };
             node.pass(100, [1, 1]);

@@ -73,7 +73,9 @@ impl AlertRecord {
     }
 
     pub(crate) const fn subject(&self) -> Subject<'static> {
-        let (sid, severity, action) = (self.sid, self.severity, self.action());
+        let sid = self.sid;
+        let severity = self.severity;
+        let action = self.action();
         Subject {
             protocol: self.protocol,
             side: "",

@@ -78,7 +78,8 @@ pub struct CounterKey {
 
 impl CounterKey {
     pub(crate) fn of(CounterName { function, is_reason, term, label }: &CounterName) -> Self {
-        let (function, name) = ((*function).to_owned(), term.name.to_owned());
+        let function = (*function).to_owned();
+        let name = term.name.to_owned();
         Self { function, is_reason: *is_reason, name, label: label.clone() }
     }
 

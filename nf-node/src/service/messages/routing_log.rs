@@ -78,9 +78,10 @@ impl Entries {
 
     pub(crate) fn decode(message: &[u8]) -> Option<Self> {
         let mut rest = message.strip_prefix(&[FIRST_BYTE, ENTRIES])?;
-        let (first, end) =
-            (u64::from_le_bytes(take(&mut rest)?), u64::from_le_bytes(take(&mut rest)?));
-        let (begins_anew, mut entries) = (take(&mut rest)? != [0], Vec::new());
+        let first = u64::from_le_bytes(take(&mut rest)?);
+        let end = u64::from_le_bytes(take(&mut rest)?);
+        let begins_anew = take(&mut rest)? != [0];
+        let mut entries = Vec::new();
         while !rest.is_empty() {
             entries.push(take_field(&mut rest)?.into());
         }

@@ -40,7 +40,8 @@ fn add_counts(scrape: &mut Scrape, name: &str, TenantAtNode { usage, drops, .. }
 
 fn add_quotas(scrape: &mut Scrape, tenant: &Tenant, at_node: &TenantAtNode) {
     let Tenant { record, file, .. } = tenant;
-    let (quota, ports) = (file.quota, at_node.port_blocks * u64::from(BLOCK_PORTS));
+    let quota = file.quota;
+    let ports = at_node.port_blocks * u64::from(BLOCK_PORTS);
     let resources: [(&str, Option<u64>, Option<u64>); 5] = [
         ("entries", Some(at_node.entries), Some(tenant.entries().into())),
         ("ports", Some(ports), quota.ports.map(u64::from)),

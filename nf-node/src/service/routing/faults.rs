@@ -64,7 +64,8 @@ impl FaultLog {
     fn follow_bfd(&mut self, layout: &Layout) {
         let before = core::mem::take(&mut self.bfd);
         for gateway in layout.gateways.iter().filter(|gateway| gateway.has_bfd) {
-            let (standing, failures) = (gateway.status.bfd(), gateway.status.bfd_failures());
+            let standing = gateway.status.bfd();
+            let failures = gateway.status.bfd_failures();
             self.bfd.insert(gateway.station, (standing, failures));
             let (was, had_failed) =
                 *before.get(&gateway.station).unwrap_or(&(BfdStanding::Down, 0));

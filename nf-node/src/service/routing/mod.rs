@@ -110,7 +110,8 @@ impl Routing {
         opener: Opener,
         seed: u64,
     ) -> Self {
-        let (layout, stock) = (watch::Sender::new(layout), watch::Sender::default());
+        let layout = watch::Sender::new(layout);
+        let stock = watch::Sender::default();
         let (speaker, probe_lanes) = Default::default();
         let second_probes = SecondProbes::new();
         Self {
@@ -179,7 +180,9 @@ impl Routing {
         let has_return = !wanted.is_empty();
         wanted.extend(layout.links_beyond(&before));
         let unwanted: Vec<_> = before.links_beyond(layout).collect();
-        let (opener, new, old) = (self.opener.clone(), layout.clone(), unwanted.clone());
+        let opener = self.opener.clone();
+        let new = layout.clone();
+        let old = unwanted.clone();
         let opened = spawn_blocking(move || opener.open(&new, &wanted, &old)).await;
         let changes = opened.map_err(|error| RoutingError::Thread(error.into()))??;
         self.layout.send_replace(layout.clone());
@@ -248,7 +251,8 @@ impl Routing {
         forwarding: &Arc<Forwarding>,
         lanes: &Arc<SessionLanes>,
     ) -> bool {
-        let (forwarding, lanes) = (forwarding.clone(), lanes.clone());
+        let forwarding = forwarding.clone();
+        let lanes = lanes.clone();
         self.tell_all(move |edge| edge.router.set_edge(forwarding, lanes)).await
     }
 

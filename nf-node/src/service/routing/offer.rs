@@ -154,7 +154,9 @@ mod tests {
              [outside]\naddresses = ['192.0.2.2/24']\nroutes = [{routes}]\n"
         );
         let config = &toml::from_str(&text).unwrap();
-        let (port, before, exchange) = (None, None, None);
+        let port = None;
+        let before = None;
+        let exchange = None;
         Layout::new(LayoutParts { config, cluster: "c", node: "n", port, before, exchange })
     }
 
@@ -164,7 +166,8 @@ mod tests {
         let obstacle = |layout: &Layout, needed: &[Station], with_routes: &[Station]| {
             obstacle_on_links(layout, &Topology::default(), needed, |it| with_routes.contains(&it))
         };
-        let (bare, no_routes) = (layout(""), Some(Obstacle::NoRoutes(Side::Outside)));
+        let bare = layout("");
+        let no_routes = Some(Obstacle::NoRoutes(Side::Outside));
         assert_eq!(obstacle(&bare, &[], &[]), None);
         assert_eq!(obstacle(&bare, &peers, &[]), no_routes);
         assert_eq!(obstacle(&bare, &peers, &peers[1..]), None);

@@ -193,7 +193,8 @@ impl SpeakerWorker {
     /// Tells the speaker of each failure, also of one that is already over.
     fn follow_bfd(&mut self, now: Instant) {
         for gateway in self.wiring.layout.gateways.iter().filter(|it| it.is_peer && it.has_bfd) {
-            let (peer, failures) = (gateway.station, gateway.status.bfd_failures());
+            let peer = gateway.station;
+            let failures = gateway.status.bfd_failures();
             let seen = self.bfd.entry(peer).or_insert(SeenBfd { is_up: false, failures });
             if seen.failures != failures {
                 self.speaker.on_bfd(now, peer.into(), true);

@@ -61,8 +61,8 @@ impl EdgeTasks {
             let (relay, relayed) = mpsc::channel(RELAYED_MAX);
             let (sender_of_stranded, stranded) = mpsc::channel(RELAYED_MAX);
             let store = Arc::downgrade(&state.cluster.store()?);
-            let (log, notices) =
-                (state.cluster.view.routing_log().subscribe(), state.edge.notices.clone());
+            let log = state.cluster.view.routing_log().subscribe();
+            let notices = state.edge.notices.clone();
             let wiring =
                 Wiring { store, log, notices, entries, relay, stranded: sender_of_stranded };
             let thread = EdgeThread::start(wiring);
@@ -77,8 +77,8 @@ impl EdgeTasks {
 
     /// Never ends.
     pub(crate) async fn run(&mut self, state: &NodeState) {
-        let (mut rosters, mut logs) =
-            (state.tenants.roster.subscribe(), state.cluster.view.routing_log().subscribe());
+        let mut rosters = state.tenants.roster.subscribe();
+        let mut logs = state.cluster.view.routing_log().subscribe();
         while !has_edge(state) {
             tokio::select! {
                 _ = rosters.changed() => {}
@@ -159,7 +159,8 @@ pub(crate) async fn answer(
 
 /// Whether waiting would not make this node a better speaker. A new one first reads all routes.
 fn is_ready(state: &NodeState) -> bool {
-    let (status, end) = (state.edge.status(), state.cluster.view.routing_log().borrow().end());
+    let status = state.edge.status();
+    let end = state.cluster.view.routing_log().borrow().end();
     let takes_packets = state.pipes.get().is_some() || state.tenants.is_simulated;
     let is_level = status.is_whole && status.position + READY_LAG_ENTRIES >= end;
     status.is_stuck || takes_packets && is_level

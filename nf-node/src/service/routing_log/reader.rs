@@ -48,9 +48,11 @@ impl Reader {
     /// Never ends.
     pub(super) async fn run(&mut self, state: &NodeState, thread: &EdgeThread) {
         let cluster = &state.cluster;
-        let (mut logs, mut maps) = (cluster.view.routing_log().subscribe(), cluster.view.follow());
+        let mut logs = cluster.view.routing_log().subscribe();
+        let mut maps = cluster.view.follow();
         loop {
-            let (mark, source) = (self.mark, other_source(cluster));
+            let mark = self.mark;
+            let source = other_source(cluster);
             let local = async {
                 let log = logs.wait_for(|log| log.end() > mark.number).await.ok()?;
                 Some(Entries::of(&log, mark))
@@ -77,7 +79,8 @@ impl Reader {
     }
 
     async fn ask_owner(&self, cluster: &Cluster, wait_ms: u32) -> Option<Entries> {
-        let (owner, mark) = (cluster.system_owner().ok()?, self.mark);
+        let owner = cluster.system_owner().ok()?;
+        let mark = self.mark;
         if owner == cluster.me {
             return answer(cluster, mark, wait_ms).await.ok();
         }
@@ -126,7 +129,8 @@ pub(super) async fn answer(
         let news = async { logs.wait_for(|log| log.end() > mark.number).await.is_ok() };
         let _ = timeout(Duration::from_millis(wait_ms.min(WAIT_MS).into()), news).await;
     }
-    let (is_owner, log) = (cluster.owns_system_shard(), logs.borrow());
+    let is_owner = cluster.owns_system_shard();
+    let log = logs.borrow();
     if !is_owner && log.end() <= mark.number {
         return Err(Refusal::for_now("this node does not own the system shard; try again"));
     }

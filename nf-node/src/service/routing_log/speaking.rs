@@ -85,8 +85,8 @@ pub(super) async fn propose(state: &NodeState) {
 
 /// Gives the speaker the plan of the newest roster. Never ends.
 pub(super) async fn plan(state: &NodeState, thread: &EdgeThread) {
-    let (mut reigns, mut rosters) =
-        (state.edge.notices.reign.subscribe(), state.tenants.roster.subscribe());
+    let mut reigns = state.edge.notices.reign.subscribe();
+    let mut rosters = state.tenants.roster.subscribe();
     let mut planned: Option<(u64, u64, OwnSide)> = None;
     let mut told_level = None;
     loop {
@@ -98,7 +98,8 @@ pub(super) async fn plan(state: &NodeState, thread: &EdgeThread) {
         // The claim has followed all earlier changes, so this node's replica has them.
         let is_fresh = planned.as_ref().is_some_and(|(known, ..)| *known == reign)
             || state.tenants.fetch(&state.cluster, 0).await.is_ok();
-        let (roster, own) = (state.tenants.roster(), state.own_side());
+        let roster = state.tenants.roster();
+        let own = state.own_side();
         let level = state.cluster.view.settings().level;
         if told_level.replace(level) != Some(level) {
             thread.order(move |worker| worker.edge.set_level(level));
@@ -129,7 +130,8 @@ pub(super) async fn relay(
 ) {
     let cluster = &state.cluster;
     loop {
-        let (mut packets, was_full) = (Vec::new(), relayed.capacity() == 0);
+        let mut packets = Vec::new();
+        let was_full = relayed.capacity() == 0;
         if relayed.recv_many(&mut packets, RELAYED_AT_ONCE).await == 0 {
             return pending().await;
         }

@@ -69,7 +69,8 @@ fn try_start(
     if !config.kernel_path {
         return Err(OffReason::Setting.into());
     }
-    let (tables, table_capacity) = (shape.shards, config.table_capacity);
+    let tables = shape.shards;
+    let table_capacity = config.table_capacity;
     KernelPath::start(Setup {
         sockets,
         layout: router.ok_or(OffReason::NoRouter)?.layout(),

@@ -70,7 +70,8 @@ impl TenantState {
             let answer = cluster.ask_pages(question).await?;
             let mut copy = self.copy.lock().await;
             if copy.absorb(answer) {
-                let (pages, known) = (copy.pages().clone(), self.roster());
+                let pages = copy.pages().clone();
+                let known = self.roster();
                 if pages.revision_of(INDEX) != known.revision {
                     let read = world::compute(async move { known.updated(&pages) }).await;
                     self.roster.send_replace(Arc::new(read.map_err(Refusal::for_now)?));

@@ -304,7 +304,8 @@ impl Surroundings<'_> {
     }
 
     fn check_vlans(&self, file: &TenantFile) -> Result<(), TenantError> {
-        let (layout, router) = (self.layout, file.router());
+        let layout = self.layout;
+        let router = file.router();
         let mut own = Vec::new();
         for named in router.named() {
             let Some(vlan) = named.config.vlan else { continue };
@@ -478,7 +479,8 @@ fn effects_of(old: &Tenant, new: &Tenant) -> Result<Vec<String>, TenantError> {
         })?;
     let of_tenant = format!("nat pools --tenant {}`", new.file.name);
     effects.iter_mut().for_each(|effect| *effect = effect.replace("nat pools`", &of_tenant));
-    let (had, has) = (&old.record.grant, &new.record.grant);
+    let had = &old.record.grant;
+    let has = &new.record.grant;
     for (differs, effect) in [
         (old.file.quota != new.file.quota, "quota: applies to new packets and flows; state stays"),
         (old.file.router() != new.file.router(), "router: all packets take the new routes"),

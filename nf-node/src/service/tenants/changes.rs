@@ -122,7 +122,8 @@ pub(super) async fn apply(
     change: TenantChange,
     is_durable: bool,
 ) -> Result<TenantOutcome, Refusal> {
-    let (cluster, change) = (&state.cluster, Arc::new(change));
+    let cluster = &state.cluster;
+    let change = Arc::new(change);
     for _ in 0..TRIES_MAX {
         let roster = state.tenants.fetch(cluster, 0).await?;
         let Admitted { tenant, index, is_unchanged, effects, mut warnings, room } =
@@ -189,8 +190,10 @@ pub(super) async fn decide<T: Send + 'static>(
     check: fn(&Surroundings<'_>, &TenantChange) -> Result<T, TenantError>,
 ) -> Result<T, Refusal> {
     let layout = layout_for_tenants(state).map_err(|refusal| without_nodes(refusal, &change))?;
-    let (map, settings) = (state.cluster.view.map(), state.cluster.view.settings());
-    let (own, usual) = (state.own_side(), Timing::default());
+    let map = state.cluster.view.map();
+    let settings = state.cluster.view.settings();
+    let own = state.own_side();
+    let usual = Timing::default();
     // Followers wait for the longest election time, and then for up to another one.
     let failover_ms =
         2 * usual.election_max_ms * state.profile.timing.election_ms / usual.election_min_ms;
@@ -198,8 +201,12 @@ pub(super) async fn decide<T: Send + 'static>(
         let in_force = InForce::read(&settings).map_err(|error| TenantError::at("", error))?;
         let InForce { newest: chain, plan: AddressPlan { closing, .. }, .. } = &in_force;
         let closing = &closing.iter().map(|range| range.prefix()).collect::<Vec<_>>();
-        let (capacity, now_s) = (in_force.parts().settings.table_capacity(), wall_ms() / 1000);
-        let (roster, map, layout, own) = (&*roster, &*map, &*layout, &own);
+        let capacity = in_force.parts().settings.table_capacity();
+        let now_s = wall_ms() / 1000;
+        let roster = &*roster;
+        let map = &*map;
+        let layout = &*layout;
+        let own = &own;
         let level = settings.level;
         let around = Surroundings {
             roster,
@@ -295,6 +302,7 @@ pub(super) async fn start_metering(
     let started = propose(&state.cluster, entry, CHANGE_TIMEOUT).await?;
     let mut warnings = status::wait_for_members(state, DEFAULT_TENANT, started.unwrap_or(0)).await;
     warnings.extend((!is_durable).then(|| IN_MEMORY.to_owned()));
-    let (name, is_unchanged) = (DEFAULT_TENANT.to_owned(), started.is_none());
+    let name = DEFAULT_TENANT.to_owned();
+    let is_unchanged = started.is_none();
     Ok(TenantOutcome { name, is_unchanged, warnings, ..TenantOutcome::default() })
 }

@@ -77,7 +77,8 @@ impl Surroundings<'_> {
                 format!("is {own}, which the customer {} has: choose another", other.file.name)
             });
         }
-        let (claims, address) = (tenant.claims(), Prefix::alone(edge.address.into()));
+        let claims = tenant.claims();
+        let address = Prefix::alone(edge.address.into());
         require(!claims.iter().any(|it| it.overlaps(&address)), "addresses", || {
             format!("has {address}, the address of the edge: choose other addresses")
         })?;

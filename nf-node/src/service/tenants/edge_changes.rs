@@ -74,7 +74,8 @@ pub(super) async fn remove(state: &NodeState, seen: Option<u64>) -> Result<Tenan
         if let Some(revision) = propose(&state.cluster, entry, CHANGE_TIMEOUT).await? {
             tracing::info!("the edge is removed");
             let warnings = status::wait_for_members(state, DEFAULT_TENANT, revision).await;
-            let (name, effects) = (EDGE.to_owned(), vec!["its sessions end".to_owned()]);
+            let name = EDGE.to_owned();
+            let effects = vec!["its sessions end".to_owned()];
             return Ok(TenantOutcome { name, effects, warnings, ..TenantOutcome::default() });
         }
     }

@@ -27,7 +27,8 @@ pub(crate) const fn events(EdgeStatus { counts, .. }: &EdgeStatus) -> [(&'static
 
 /// Returns the rows that fit an answer, and whether any are left.
 fn page<T: Serialize>(rows: impl Iterator<Item = T>, most: usize) -> (Vec<T>, bool) {
-    let (mut taken, mut bytes) = (Vec::new(), 0);
+    let mut taken = Vec::new();
+    let mut bytes = 0;
     for row in rows {
         bytes += serde_json::to_vec(&row).map_or(0, |text| text.len());
         if taken.len() == most || bytes > ROWS_BYTES_MAX {
@@ -91,7 +92,8 @@ pub(super) async fn answer(
 
 /// Returns the counts for the node's status. A node without an edge has none.
 pub(crate) fn counts(state: &NodeState) -> Vec<(&'static str, u64)> {
-    let (status, roster) = (state.edge.status(), state.tenants.roster());
+    let status = state.edge.status();
+    let roster = state.tenants.roster();
     let mut all = vec![
         ("edge_unreadable", roster.unreadable_edge.iter().count()),
         ("edge_tables_full", status.tables.iter().filter(|it| it.table_full > 0).count()),

@@ -206,7 +206,8 @@ impl LiveRoster {
 fn lost_attachment(served: &ServedPage, own: &Layout) -> Option<String> {
     let router = served.tenant.file.router();
     router.named().find_map(|named| {
-        let (name, vlan) = (named.name, named.config.vlan?);
+        let name = named.name;
+        let vlan = named.config.vlan?;
         let Some(link) = own.link_named(named) else {
             return Some(format!("the node lacks the interface of the attachment {name}"));
         };

@@ -206,8 +206,10 @@ pub(crate) async fn load_first_stages(
 ) -> Result<(SteeredChain, ChainConfig), NodeError> {
     loop {
         shared_files::wait_for_all(&node.cluster).await?;
-        let (settings, own) = (node.cluster.view.settings(), config.chain.clone());
-        let (mark, shelf) = (settings.mark(), node.cluster.shelf.clone());
+        let settings = node.cluster.view.settings();
+        let own = config.chain.clone();
+        let mark = settings.mark();
+        let shelf = node.cluster.shelf.clone();
         let signatures = world::compute(async move {
             let mut chain = InForce::read(&settings).map_or(own, |in_force| in_force.newest);
             let named = digests_in(newest_document(&settings)).into_iter();
@@ -318,7 +320,8 @@ mod tests {
             let mut settings =
                 Settings { level: 3, table_capacity: 1024, versions, ..Settings::default() };
             for items in changes {
-                let (mut services, mut forwards) = (String::new(), String::new());
+                let mut services = String::new();
+                let mut forwards = String::new();
                 for (external, further, inside, is_service) in items {
                     let first = 8000 + external * 2;
                     let inside = format!("'10.0.0.5:{}'", 80 + inside);

@@ -34,7 +34,8 @@ fn of_slot(tenant: &Tenant) -> [u64; 2] {
 impl<'a> Room<'a> {
     pub(super) fn beside(around: &Surroundings<'a>, name: &str) -> Self {
         let Surroundings { roster, map, capacity, .. } = *around;
-        let (shards, slots) = (vec![[0; 2]; map.shards.len()], vec![0; map.slots as usize]);
+        let shards = vec![[0; 2]; map.shards.len()];
+        let slots = vec![0; map.slots as usize];
         let mut room = Self { map, capacity, tenants: 0, shards, slots };
         for other in roster.tenants.values().filter(|it| it.file.name != name) {
             room.tenants += 1;
@@ -105,7 +106,8 @@ impl<'a> Room<'a> {
             let message = format!("`quota.entries` must be at least {least}");
             return Err(TenantError::at("quota.entries", message));
         }
-        let (each, before) = (of_slot(tenant), old.map_or([0; 2], of_slot));
+        let each = of_slot(tenant);
+        let before = old.map_or([0; 2], of_slot);
         let parts = self.with(tenant.run(), [1; 2]);
         let sizes = [self.capacity.into(), large_bytes_max(self.capacity)];
         for (at, key) in ["quota.entries", "quota.stream_bytes"].into_iter().enumerate() {

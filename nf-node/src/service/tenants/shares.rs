@@ -98,9 +98,11 @@ pub(super) async fn run(state: &NodeState) {
         // The state has the sender, so the wait cannot fail.
         let _ = all.wait_for(|served| !served.roster.tenants.is_empty()).await;
         pause(INTERVAL).await;
-        let (served, now) = (state.served().roster, boot_now());
+        let served = state.served().roster;
+        let now = boot_now();
         let seconds = now.since_ns(core::mem::replace(&mut last, now)).max(1) as f64 / 1e9;
-        let (mut before, mut own) = (core::mem::take(&mut offers), Demands::new());
+        let mut before = core::mem::take(&mut offers);
+        let mut own = Demands::new();
         for it in served.tenants.values() {
             let id = it.tenant.record.id;
             let offered = offers.entry(id).or_insert(before.remove(&id).unwrap_or_default());
@@ -140,7 +142,8 @@ async fn demands_of_others(state: &NodeState, own: Demands) -> Demands {
 
 /// Notes the demands of a member, and returns the sums of all others.
 pub(super) async fn exchange(state: &NodeState, member: NodeId, own: Demands) -> Demands {
-    let (mut all, now) = (state.tenants.demands.lock().await, boot_now());
+    let mut all = state.tenants.demands.lock().await;
+    let now = boot_now();
     all.retain(|node, (at, _)| *node != member && now < at.plus_ms(DEMAND_MS));
     let mut sums = Demands::new();
     for (id, demand) in all.values().flat_map(|(_, demands)| demands) {

@@ -82,7 +82,8 @@ async fn keep_terms(state: &NodeState) {
 }
 
 async fn order(state: &NodeState, shard: ShardId, roster: Arc<Roster>) -> Result<(), Refusal> {
-    let (store, slots) = (state.cluster.running_store()?, state.cluster.view.map().slots);
+    let store = state.cluster.running_store()?;
+    let slots = state.cluster.view.map().slots;
     let known = store.tenant_use(shard).await.ok_or_else(|| Refusal::for_now("no replica"))?;
     let missing = world::compute(async move { missing_terms(&roster, &known, slots) }).await;
     let missing = missing.map_err(Refusal::for_now)?;
@@ -91,7 +92,8 @@ async fn order(state: &NodeState, shard: ShardId, roster: Arc<Roster>) -> Result
 
 /// Takes one tenant's closing addresses without mappings out of its record.
 async fn end_closing_addresses(state: &NodeState) -> Result<(), Refusal> {
-    let (cluster, roster) = (&state.cluster, state.tenants.roster());
+    let cluster = &state.cluster;
+    let roster = state.tenants.roster();
     let map = cluster.view.map();
     let closing =
         || roster.tenants.iter().filter(|it| it.1.record.rows.iter().any(|it| it.is_closing));

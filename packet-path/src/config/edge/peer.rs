@@ -197,7 +197,8 @@ impl EdgePeer {
     /// Returns the probable mistakes. A silent speaker is replaced within `failover_ms`.
     #[doc(hidden)]
     pub fn warnings(&self, own_asn: u32, failover_ms: u64) -> Vec<String> {
-        let (address, mut all) = (self.address, Vec::new());
+        let address = self.address;
+        let mut all = Vec::new();
         for (key, is_missing, effect) in [
             ("accept", self.accept.is_none(), "takes no route from"),
             ("announce", self.announce.is_none(), "gives no route to"),

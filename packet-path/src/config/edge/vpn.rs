@@ -64,7 +64,8 @@ impl VpnConfig {
     }
 
     fn check(&self) -> Result<(), TenantError> {
-        let (imports, exports) = (self.imports().len(), self.exports().len());
+        let imports = self.imports().len();
+        let exports = self.exports().len();
         require(imports + exports > 0, "vpn.targets", || {
             format!("is missing: write targets = [\"{}\"]", self.distinguisher)
         })?;

@@ -83,7 +83,8 @@ mod tests {
                         [chain.reader]\nword-file = ['a', 'b']\nlog_file = 'other'";
         let parse = |text: &str| ClusterDocument::parse(text).unwrap().chain;
         let said = |chain: &_| Chain::new(chain, 2).unwrap_err().to_string();
-        let (mut chain, own) = (parse(document), directory.path().join("settings"));
+        let mut chain = parse(document);
+        let own = directory.path().join("settings");
         std::fs::write(directory.path().join("a"), "one").unwrap();
         assert_eq!(chain.read_files(&own).unwrap_err().key(), "reader.word_file.1");
         std::fs::write(directory.path().join("b"), b"tw\xf6").unwrap();

@@ -270,7 +270,8 @@ impl Planned {
         new: Section<'_>,
         has_flows: bool,
     ) -> Result<(), AddressPlanError> {
-        let (rows, first) = (&family.rows[..], family.rows[0]);
+        let rows = &family.rows[..];
+        let first = family.rows[0];
         let mut tables = self.tables.all_of(rows);
         let mut lost = addresses_of(&self.plan.lost).collect();
         place(&mut tables[..rows.len() - family.orphans], family.added, &mut lost);

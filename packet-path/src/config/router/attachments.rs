@@ -190,7 +190,8 @@ impl RouterConfig {
         let mut tags = BTreeMap::new();
         let mut macs: BTreeMap<LinkName<'_>, [Option<MacAddress>; 2]> = BTreeMap::new();
         for attachment in self.named() {
-            let (link, config) = (attachment.link(port), attachment.config);
+            let link = attachment.link(port);
+            let config = attachment.config;
             if let (LinkName::Further(name), None) = (link, port) {
                 let expected = "`inside` or `outside`: a port of this kind has no interfaces";
                 return Err(attachment.wrong("interface", &name, expected));

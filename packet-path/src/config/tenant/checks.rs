@@ -165,7 +165,8 @@ impl TenantFile {
 
 /// Keeps the health checks of one tenant from taking the thread that all tenants share.
 fn check_probes(chain: &ChainConfig) -> Result<(), TenantError> {
-    let (mut backends, mut per_s) = (0, 0.0);
+    let mut backends = 0;
+    let mut per_s = 0.0;
     for (at, service) in chain.services().iter().enumerate() {
         let Some(check) = &service.check else { continue };
         backends += service.backends.len();

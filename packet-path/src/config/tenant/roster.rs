@@ -298,7 +298,8 @@ impl Roster {
     #[inline]
     pub fn updated(&self, pages: &Pages) -> Self {
         let index = pages.get(INDEX).and_then(|page| serde_json::from_str(&page.text).ok());
-        let (revision, index) = (pages.revision_of(INDEX), index.unwrap_or_default());
+        let revision = pages.revision_of(INDEX);
+        let index = index.unwrap_or_default();
         let mut next = Self { revision, index, ..Self::default() };
         let is_tenant = |(name, _): &(&str, &Page)| !name.starts_with('.');
         for (name, page) in pages.under(TENANTS).filter(is_tenant) {

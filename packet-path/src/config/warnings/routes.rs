@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 pub(super) fn of(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
     let mut all = Vec::new();
     for side in [Side::Inside, Side::Outside] {
-        let (part, name) = (router.side(side), side_name(side));
+        let part = router.side(side);
+        let name = side_name(side);
         for (at, route) in part.routes.iter().enumerate() {
             if let Some(reason) = why_unused(router, part, route, &part.routes[..at]) {
                 all.push(format!("`router.{name}.routes`: {route} has no effect: {reason}"));
@@ -147,7 +148,8 @@ fn side_of(attachment: &RouterSide, chain: &ChainConfig) -> Side {
 fn unknown_names(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
     let is_zone = |name: &str| name == OUTSIDE || chain.zones.iter().any(|it| it.name == name);
     let idle = router.named().filter(|it| !chain.zones.is_empty() && !is_zone(it.zone)).map(|it| {
-        let (name, zone) = (it.name, it.zone);
+        let name = it.name;
+        let zone = it.zone;
         format!("`router.attachment.zone`: the chain has no zone {zone}, so {name} carries nothing")
     });
     let uplinks = chain.uplinks.iter().map(|uplink| &uplink.attachment);

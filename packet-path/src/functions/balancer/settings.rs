@@ -45,7 +45,8 @@ fn foreign_key(check: &CheckConfig) -> Option<Fault> {
     ];
     let (key, _, kinds) =
         keys.into_iter().find(|(_, is_set, kinds)| *is_set && !kinds.contains(&check.kind))?;
-    let (kind, fitting) = (check.kind.name(), kinds[0].name());
+    let kind = check.kind.name();
+    let fitting = kinds[0].name();
     let message = format!("kind {kind:?} has no use for it: remove it, or set kind = {fitting:?}");
     Some(Fault { key, message })
 }

@@ -147,7 +147,8 @@ impl Classes {
 
 impl PacketFunction for Classes {
     fn process(&self, call: &mut Call<'_>) -> Result<(), Halt> {
-        let (side, tuple) = (call.side(), call.tuple());
+        let side = call.side();
+        let tuple = call.tuple();
         call.remark(|| format!("class {}", self.names[self.of(side, &tuple).0]));
         Ok(())
     }

@@ -80,7 +80,8 @@ impl Gate {
         });
         let rows: Vec<_> = rows.collect();
         let index = PrefixRanges::new(&rows.iter().map(|row| row.clients).collect::<Vec<_>>());
-        let (unused, is_used) = (1 - self.current.load(Ordering::Relaxed), !rows.is_empty());
+        let unused = 1 - self.current.load(Ordering::Relaxed);
+        let is_used = !rows.is_empty();
         *self.lists[unused].write().unwrap_or_else(PoisonError::into_inner) = List { index, rows };
         self.current.store(unused, Ordering::Release);
         self.is_used.store(is_used, Ordering::Release);
@@ -140,8 +141,8 @@ impl Row {
             if exists {
                 changes.conditions.push(Condition::Present(key));
             } else {
-                let (value, fill) =
-                    (Bucket::new(rate * FLOW_WEIGHT, rate).encode(), Fill::default());
+                let value = Bucket::new(rate * FLOW_WEIGHT, rate).encode();
+                let fill = Fill::default();
                 changes.conditions.push(Condition::Absent(key));
                 changes.writes.push(Write::Put { key, value, fill, ttl_s: BUCKET_TTL_S });
             }

@@ -46,8 +46,8 @@ impl Feedback {
             self.add_report(report, &mut new).map_err(|why| format!("report {number}: {why}"))?;
         }
         let mut inbox = lock(&self.inbox);
-        let (mut room, named) =
-            (CLIENTS_MAX.saturating_sub(inbox.clients.len()), new.clients.len());
+        let mut room = CLIENTS_MAX.saturating_sub(inbox.clients.len());
+        let named = new.clients.len();
         new.clients.retain(|client, _| {
             inbox.clients.contains_key(client) || room.checked_sub(1).map(|it| room = it).is_some()
         });

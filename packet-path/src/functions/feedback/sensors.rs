@@ -154,7 +154,8 @@ impl Sensors {
 
     /// Looks at a packet in its last pass. `arrived` is its flow before all translations.
     pub(super) fn note_leaving(&self, call: &mut Call<'_>, arrived: &FlowTuple) {
-        let (leaving, protocol) = (call.tuple(), arrived.protocol);
+        let leaving = call.tuple();
+        let protocol = arrived.protocol;
         let (client, service, backend) = match call.side() {
             Side::Outside => (arrived.source, arrived.destination, leaving.destination),
             Side::Inside => (leaving.destination, leaving.source, arrived.source),
@@ -196,13 +197,15 @@ impl Sighting<'_> {
     }
 
     fn of_client(&self, call: &mut Call<'_>) -> Option<ClientEvent> {
-        let (now, memo) = (call.now(), *call.memo());
+        let now = call.now();
+        let memo = *call.memo();
         let opens = self.segment == Some(Segment::Syn)
             || (self.segment.is_none() && memo & memo::OPENS != 0);
         if opens {
             raise(&self.sensor.opened);
         }
-        let (watches, answer) = (self.watches?, self.answer(self.acknowledgement));
+        let watches = self.watches?;
+        let answer = self.answer(self.acknowledgement);
         match self.segment {
             Some(Segment::Syn) => watches.start(self.handshake(self.sequence.wrapping_add(1)), now),
             Some(Segment::Other) if !call.payload().is_empty() => watches.start(answer, now),
@@ -218,7 +221,8 @@ impl Sighting<'_> {
     }
 
     fn of_backend(&self, call: &mut Call<'_>) -> Option<ClientEvent> {
-        let (now, answer) = (call.now(), self.answer(self.sequence));
+        let now = call.now();
+        let answer = self.answer(self.sequence);
         let stop = |name| self.watches?.stop(name, now);
         match self.segment {
             Some(Segment::SynAck) => {

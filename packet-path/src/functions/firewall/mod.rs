@@ -280,12 +280,8 @@ impl Firewall {
             Step::To(TcpState::Reset) => {
                 // After a FIN the expected number is less certain.
                 let is_stray = packet.parsed.is_stray && state == TcpState::Established;
-                self.write_reset(
-                    flow,
-                    Reset { before: state, is_stray },
-                    unchanged(packet),
-                    changes,
-                )
+                let reset = Reset { before: state, is_stray };
+                self.write_reset(flow, reset, unchanged(packet), changes)
             }
             Step::To(next) => {
                 let flow = Flow { state: FlowState::Tcp(next), ..flow };
@@ -294,22 +290,14 @@ impl Firewall {
             // The rules must allow the new connection like any other.
             Step::Reopen => {
                 packet.keeps_source = false;
-                self.open(
-                    packet,
-                    FlowState::Tcp(TcpState::SynSent),
-                    unchanged(packet),
-                    changes,
-                    decisions,
-                )
+                let state = FlowState::Tcp(TcpState::SynSent);
+                self.open(packet, state, unchanged(packet), changes, decisions)
             }
             // The firewall was absent for a time, so its entry has missed segments.
-            Step::Refuse if self.adopts(packet) => self.open(
-                packet,
-                FlowState::Tcp(TcpState::Established),
-                unchanged(packet),
-                changes,
-                decisions,
-            ),
+            Step::Refuse if self.adopts(packet) => {
+                let state = FlowState::Tcp(TcpState::Established);
+                self.open(packet, state, unchanged(packet), changes, decisions)
+            }
             Step::Refuse => Verdict::Drop(DropReason::TcpState),
         }
     }

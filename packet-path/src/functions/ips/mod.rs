@@ -230,7 +230,9 @@ impl StreamReader for Inspector {
         attempt: u32,
     ) -> Result<Ruling, Halt> {
         let Memory { findings, ruling, limits, recent, .. } = memory;
-        let (mut thresholds, mut withheld, mut must_wait) = (0, 0, false);
+        let mut thresholds = 0;
+        let mut withheld = 0;
+        let mut must_wait = false;
         for finding in &*findings {
             thresholds += usize::from(finding.alert.rule.threshold.is_some());
             let has_threshold =

@@ -53,8 +53,8 @@ pub(super) fn count(call: &mut Call<'_>, alert: &Alert, ticket: u64) -> Result<b
     let (word, ticket) = (count % TICKETS, ticket & !1 | u64::from(result));
     Err(call.try_commit(slot, |changes| match found {
         None => {
-            let (value, ttl_s) =
-                (Value([1, ticket, 0, 0, 0, 0, 0, 0]), threshold.seconds.clamp(1, TTL_MAX_S));
+            let value = Value([1, ticket, 0, 0, 0, 0, 0, 0]);
+            let ttl_s = threshold.seconds.clamp(1, TTL_MAX_S);
             changes.conditions.push(Condition::Absent(key));
             changes.writes.push(Write::Put { key, value, fill: Fill::default(), ttl_s });
         }

@@ -90,7 +90,8 @@ fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
 /// Returns the keys in these slots for each class and side, if the meter counts no hosts.
 pub fn class_keys(chain: &ChainConfig, slots: &[SlotId]) -> impl Iterator<Item = Vec<Key>> {
     let is_by_class = METER.settings_in(chain).is_ok_and(|it: Settings| it.per == Per::Class);
-    let (tenant, host) = (TenantId(chain.tenant), Address::default());
+    let tenant = TenantId(chain.tenant);
+    let host = Address::default();
     let classes = Classes::names_in(chain).ok().filter(|_| is_by_class).unwrap_or_default();
     classes.into_iter().flat_map(move |class| {
         [Side::Inside, Side::Outside].map(|side| {
@@ -101,7 +102,8 @@ pub fn class_keys(chain: &ChainConfig, slots: &[SlotId]) -> impl Iterator<Item =
 
 impl Meter {
     fn subject(&self, call: &Call<'_>, Class(class): Class) -> Subject {
-        let (class, host) = (self.classes.names[class], self.scope.host_of(call));
+        let class = self.classes.names[class];
+        let host = self.scope.host_of(call);
         let any =
             Subject { tenant: call.tenant(), class, side: call.side(), host, slot: SlotId(0) };
         let slot = match (self.scope.per, call.steering().affinity()) {

@@ -28,7 +28,8 @@ impl Subject {
     fn of(key: &Key) -> Self {
         let (host, class) = key.ends();
         let side = if class.port == 0 { Side::Inside } else { Side::Outside };
-        let (tenant, slot) = (key.tenant(), SlotId(host.port));
+        let tenant = key.tenant();
+        let slot = SlotId(host.port);
         Self { tenant, class: Name(class.address), side, host: host.address, slot }
     }
 

@@ -128,13 +128,15 @@ impl RateLimiter {
             let place = 2 * at + usize::from(call.side() == Side::Outside);
             return Ticket::fixed(limit.rate.unit, place);
         }
-        let (key, seed) = (limit.key(call), call.steering().seed());
+        let key = limit.key(call);
+        let seed = call.steering().seed();
         Ticket::of_host(call.memory(), seed, &key, limit.rate.unit)
     }
 
     /// Lets a packet pay at its next limit.
     fn charge(&self, call: &mut Call<'_>, limit: &Limit, ticket: Ticket) -> Result<(), Halt> {
-        let (now, cost) = (call.now(), limit.rate.unit.cost(size_of_datagram(call)));
+        let now = call.now();
+        let cost = limit.rate.unit.cost(size_of_datagram(call));
         let grain = limit.slice_max() / Memo::GRAINS_MAX + 1;
         let mut memo = Memo::decode(*call.memo());
         if ticket.displaces(call.memory(), now) {
@@ -160,7 +162,8 @@ impl RateLimiter {
             Step::Pass => Ok(()),
             Step::Drop => Err(limit.exceeded.drop()),
             Step::Order | Step::Draw => {
-                let (key, slice) = (limit.key(call), u64::from(memo.order.unwrap_or(0)) * grain);
+                let key = limit.key(call);
+                let slice = u64::from(memo.order.unwrap_or(0)) * grain;
                 Err(limit.draw(call, key, cost + slice))
             }
         }
@@ -220,7 +223,8 @@ fn refund(tickets: &[u64], memory: &mut [u64], size: Tally) {
 
 /// Returns the size of a packet. Later fragments pass no chain, so UDP's first one stands for all.
 fn size_of_datagram(call: &Call<'_>) -> Tally {
-    let (packet, own) = (call.packet(), call.tally());
+    let packet = call.packet();
+    let own = call.tally();
     let is_fragment = !call.is_whole() && call.tail().segments == 0;
     let headers = packet.parsed.transport_at;
     let part = packet.frame.get(headers.into()..packet.parsed.end.into()).unwrap_or_default();

@@ -197,7 +197,8 @@ impl View<'_> {
     pub(super) fn expect(&mut self, tag: u64, record: &[u8]) {
         let line = self.line();
         line.pending = Some(tag);
-        let (copy, at) = (line.copy, Line::record_at(!line.is_record_second));
+        let copy = line.copy;
+        let at = Line::record_at(!line.is_record_second);
         self.cache.pages.write(copy, at, record);
     }
 

@@ -94,7 +94,8 @@ impl Head {
             | u64::from(flags) << 8
             | u64::from(self.record_bytes) << 16
             | u64::from(reopening.map_or(0, |it| it.base)) << 32;
-        let ([a, b], [c, d]) = (self.needed_from, self.ordered);
+        let [a, b] = self.needed_from;
+        let [c, d] = self.ordered;
         Value([self.tag, word, flow_id, a, b, c, d, 0])
     }
 
@@ -176,7 +177,8 @@ impl<S: StoredState> Connection<S> {
     pub(super) fn must_replace(&self, old: &Self, slack_bytes: u64) -> bool {
         let Record { halves, released_at, state } = &self.record;
         let has_changed = |direction: Direction| {
-            let (new, old) = (&halves[direction as usize], old.half(direction));
+            let new = &halves[direction as usize];
+            let old = old.half(direction);
             let is_quiet = new.acked >= new.high();
             let goal = released_at.map_or(0, |offsets| offsets[direction as usize]);
             !new.has_same_bytes(old)

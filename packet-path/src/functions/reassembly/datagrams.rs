@@ -48,8 +48,8 @@ impl StoredState for Origin {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (source, rest) = bytes.split_first_chunk()?;
         let (destination, &[low, high, protocol]) = rest.split_first_chunk()? else { return None };
-        let (source, destination) =
-            (Endpoint::from_bytes(source), Endpoint::from_bytes(destination));
+        let source = Endpoint::from_bytes(source);
+        let destination = Endpoint::from_bytes(destination);
         let slot = SlotId(u16::from_le_bytes([low, high]));
         Some(Self(Some((FlowTuple { protocol, source, destination }, slot))))
     }
@@ -153,7 +153,8 @@ impl<R: StreamReader> Reassembler<R> {
     }
 
     fn is_released(&self, call: &mut Call<'_>) -> Result<bool, Halt> {
-        let (slot, tuple) = (call.slot(), call.tuple());
+        let slot = call.slot();
+        let tuple = call.tuple();
         if self.marks_firewall && firewall_mark::is_set(call, slot, &tuple)? {
             return Ok(true);
         }

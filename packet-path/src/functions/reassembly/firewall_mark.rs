@@ -59,7 +59,8 @@ pub(super) fn withdraw(
     syn: &Segment<'_>,
     ttl_s: u32,
 ) -> Result<(), Halt> {
-    let (slot, key) = (call.slot(), state_key::firewall(call.tenant(), &syn.tuple));
+    let slot = call.slot();
+    let key = state_key::firewall(call.tenant(), &syn.tuple);
     let is_old = |value: &Value| value.0[0] & RELEASED != 0 && !firewall::is_half_open(value);
     let Some(entry) = call.peek(slot, &key)?.filter(|entry| is_old(&entry.value)) else {
         return Ok(());

@@ -92,7 +92,8 @@ impl<S: StoredState> Connection<S> {
         segment: &Segment<'_>,
         is_passive: bool,
     ) -> Standing {
-        let (base, ack) = (segment.first_number(), segment.header.tcp_ack);
+        let base = segment.first_number();
+        let ack = segment.header.tcp_ack;
         let answered = Reopening { direction: opposite(direction), base: ack };
         if self.summary.reopening == Some(answered) {
             return Standing::Restarts;

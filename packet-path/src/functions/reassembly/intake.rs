@@ -225,8 +225,10 @@ impl<R: StreamReader> Intake<'_, R> {
         // Without room a passive function skips holes. One stray segment must not make it do that.
         let reach = self.direction_bytes / if self.reader.is_passive() { 2 } else { 1 };
         let direction = flow.summary.direction_of(&segment.tuple);
-        let (own, peer) = (flow.half(direction), flow.half(opposite(direction)));
-        let (end, reach) = (start + segment.payload.len() as i64, reach as i64);
+        let own = flow.half(direction);
+        let peer = flow.half(opposite(direction));
+        let end = start + segment.payload.len() as i64;
+        let reach = reach as i64;
         let is_near = (-reach..=own.high().max(own.acked) as i64 + reach).contains(&start);
         // The reader has been told of an end, so it would miss what follows.
         let fits_end = own.end.is_none_or(|known| end <= known as i64);

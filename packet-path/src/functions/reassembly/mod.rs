@@ -213,7 +213,8 @@ impl<R: StreamReader> Reassembler<R> {
         call: &mut Call<'_>,
         local: &mut PipeMemory<R::Memory>,
     ) -> Result<Ruling, Halt> {
-        let (frame, parsed) = (call.packet().frame, call.packet().parsed);
+        let frame = call.packet().frame;
+        let parsed = call.packet().parsed;
         if call.is_fragment() {
             // Later fragments do not come again when their first one turns round.
             return if call.is_hairpin() { Ok(Ruling::Pass) } else { self.collect(call, local) };
@@ -247,7 +248,8 @@ impl<R: StreamReader> Reassembler<R> {
 
     /// Decides without a pipe, and so without the bytes of the flow.
     fn explain(&self, call: &mut Call<'_>) -> Result<Ruling, Halt> {
-        let (slot, tuple) = (call.slot(), call.tuple());
+        let slot = call.slot();
+        let tuple = call.tuple();
         if self.marks_firewall && firewall_mark::is_set(call, slot, &tuple)? {
             call.remark(|| "the flow needs no more inspection".to_owned());
             return Ok(Ruling::Pass);

@@ -272,7 +272,8 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
                 self.intake.take_ack(flow, &head);
                 continue;
             }
-            let (before, events) = (flow.clone(), self.intake.events);
+            let before = flow.clone();
+            let events = self.intake.events;
             self.function.reader.begin(self.intake.memory);
             let taken = self.intake.take_frame(flow, head, waiting.tail_payload);
             if taken.is_err() || self.intake.events.has_findings {
@@ -285,7 +286,8 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
 
     fn of_same_flow<'w>(&self, waiting: &Waiting<'w>) -> Option<Segment<'w>> {
         let packet = self.call.packet();
-        let (own, tuple) = (packet.parsed.tuple, self.arrived.head.tuple);
+        let own = packet.parsed.tuple;
+        let tuple = self.arrived.head.tuple;
         let is_tcp = matches!(waiting.parsed.transport, crate::packet::Transport::Tcp { .. });
         let tuple = match waiting.parsed.tuple {
             _ if !is_tcp || self.call.is_fragment() => None,
@@ -302,7 +304,8 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
         step: Step,
         ruling: Ruling,
     ) -> Halt {
-        let (function, tuple) = (self.function, self.arrived.head.tuple);
+        let function = self.function;
+        let tuple = self.arrived.head.tuple;
         if !self.arrived.writes() {
             if self.call.is_being_changed(&self.found.key) {
                 return self.call.wait();

@@ -94,7 +94,8 @@ impl<'a> Segment<'a> {
         let has_ports = matches!(self.tuple.protocol, tcp::PROTOCOL | udp::PROTOCOL);
         let address =
             |end: Endpoint| SocketAddr::new(end.ip(), if has_ports { end.port } else { 0 });
-        let (source, destination) = (address(self.tuple.source), address(self.tuple.destination));
+        let source = address(self.tuple.source);
+        let destination = address(self.tuple.destination);
         let mut packet = Packet::new(source, destination, self.header, direction, self.payload);
         packet.is_established = is_established;
         packet

@@ -99,7 +99,9 @@ impl Found {
             // A transaction without writes drops the packet.
             if written.is_some() {
                 changes.conditions.push(self.unchanged());
-                let (key, value, fill) = (self.key, head.encode(), Fill::default());
+                let key = self.key;
+                let value = head.encode();
+                let fill = Fill::default();
                 changes.writes.push(Write::Put { key, value, fill, ttl_s });
             }
         });

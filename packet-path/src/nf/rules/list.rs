@@ -150,7 +150,8 @@ impl RuleSet {
     #[inline]
     pub(crate) fn stays_in_zone(&self, tuple: &FlowTuple) -> Option<bool> {
         let zones = self.zones.as_ref()?;
-        let (from, to) = (&tuple.source.address, &tuple.destination.address);
+        let from = &tuple.source.address;
+        let to = &tuple.destination.address;
         zones.lateral_side(from, to).map(|_| zones.of(from) == zones.of(to))
     }
 

@@ -56,7 +56,8 @@ impl FullRule {
         let side = conditions.direction.side().filter(|_| is_plain);
         let plain = side.map(|side| Box::new(conditions.plain(action, side)));
         let text = without_comment(text).split_whitespace().collect::<Vec<_>>().join(" ");
-        let (names_types, selector) = (conditions.names_types, conditions.selector());
+        let names_types = conditions.names_types;
+        let selector = conditions.selector();
         Ok(Self { selector, action, rejects, logs, names_types, name, text, plain })
     }
 }

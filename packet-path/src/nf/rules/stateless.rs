@@ -54,7 +54,8 @@ impl FullRule {
     /// A later fragment hides its ports and its type, and its first one was checked for them. So it
     /// matches a rule that names them only if the rule allows.
     fn holds_later_fragment(&self, point: &Point) -> bool {
-        let (fields, ports) = (&self.selector.fields, [SOURCE_PORT, DESTINATION_PORT]);
+        let fields = &self.selector.fields;
+        let ports = [SOURCE_PORT, DESTINATION_PORT];
         let names_more =
             self.names_types || ports.iter().any(|at| fields[*at] != Field::Span(Span::ALL));
         let is_icmp = point.numbers[PROTOCOL] == u128::from(ipv4::PROTOCOL_ICMP);

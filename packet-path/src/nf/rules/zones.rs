@@ -61,7 +61,8 @@ impl Direction {
 
     #[inline]
     pub(super) fn holds(&self, point: &Point) -> bool {
-        let (from, to) = (point.numbers[SOURCE], point.numbers[DESTINATION]);
+        let from = point.numbers[SOURCE];
+        let to = point.numbers[DESTINATION];
         match self {
             Self::From(side) => *side == point.side,
             Self::Across(side, zones) => {

@@ -44,7 +44,8 @@ impl DetourPair {
             table.set_on(true);
             Ok(table)
         };
-        let (mut entry, mut owner) = (router("n1")?, router("n2")?);
+        let mut entry = router("n1")?;
+        let mut owner = router("n2")?;
         let ways = table(&owner)?;
         ways.set_way(Time(0), far, OwnerRoute { macs: owner.own_macs(), until: Time(u64::MAX) });
         owner.set_detours(Arc::new(table(&entry)?));
@@ -59,7 +60,8 @@ impl DetourPair {
         pipe: &mut Pipe<S, C>,
         burst: &mut Burst,
     ) {
-        let (mut detoured, mut again) = (Burst::new(), Burst::new());
+        let mut detoured = Burst::new();
+        let mut again = Burst::new();
         pipe.take_detours(now, &self.entry, &self.tails, burst, &mut detoured);
         pipe.take_detours(now, &self.owner, &self.tails, &mut detoured, &mut again);
         debug_assert!(again.is_empty(), "the owner has no ways");

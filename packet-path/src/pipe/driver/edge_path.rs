@@ -118,7 +118,8 @@ impl EdgePath {
         for prefix in layout.prefixes() {
             table.insert(IpNet::new(prefix.address(), prefix.length())?, &[Way::Own], 1)?;
         }
-        let (mut plan, counts) = (TablePlan::default(), TenantCounts::default());
+        let mut plan = TablePlan::default();
+        let counts = TenantCounts::default();
         let labels = [0, 1].map(|at| Label::from_bits(Self::label_of(id) + at));
         plan.vpn = file.has_vpn().then(|| Vpn::new(Distinguisher::default(), labels));
         counts.bytes.set_share(file.policer.map(|it| it.bytes_per_s()));
@@ -126,7 +127,8 @@ impl EdgePath {
         self.plan.tables.insert(TableId(id), plan);
         self.tables.push(table);
         self.counts.push(Arc::new(counts));
-        let (addresses, topology) = (ChainAddresses::default(), Default::default());
+        let addresses = ChainAddresses::default();
+        let topology = Default::default();
         Ok(TenantRouting { layout, addresses, topology, treatment: Treatment::of(file) })
     }
 
@@ -164,7 +166,8 @@ impl EdgePath {
         work: impl FnOnce(&mut PipeOutput<'_>, &mut Burst),
     ) {
         let Self { router, pool, counters, drops, .. } = self;
-        let (mut port, ledger) = (Sink(end), Ledger { counters, drops });
+        let mut port = Sink(end);
+        let ledger = Ledger { counters, drops };
         let mut output = PipeOutput::new(&mut port, Some(router), pool, now, ledger);
         work(&mut output, burst);
         while !burst.is_full()

@@ -164,7 +164,9 @@ impl PassParts<'_> {
     ) -> Progress {
         let Self { chain, program, pass, memory, around: surroundings } = self;
         let Walker { now, slot, tail, is_fragment, .. } = walker;
-        let (built_in, steering, is_traced) = (chain.chain().built_in(), chain.steering(), false);
+        let built_in = chain.chain().built_in();
+        let steering = chain.steering();
+        let is_traced = false;
         let input =
             PassInput { built_in, steering, now, slot, tail, is_fragment, is_traced, surroundings };
         walker.reads.kinds = pass.tallied_kinds;

@@ -160,7 +160,8 @@ mod tests {
     fn only_a_node_that_knows_the_sender_and_can_forward_answers_a_probe() {
         let [mut asker, mut owner] = ["n1", "n2"].map(router);
         let address = |router: &Router| MemberAddress { side: SIDE, mac: router.station(SIDE) };
-        let (of_asker, of_owner) = (address(&asker), address(&owner));
+        let of_asker = address(&asker);
+        let of_owner = address(&owner);
         asker.detours().unwrap().add_member(of_owner);
         let mut probe = |ms, owner: &mut Router| {
             let now = Time::from_ms(ms);

@@ -61,7 +61,8 @@ impl Router {
         (mut frame, valid_until): (Frame, Time),
         pool: &mut FramePool,
     ) -> Left {
-        let (mark, to) = (frame.mark(), destination(&frame));
+        let mark = frame.mark();
+        let to = destination(&frame);
         let Some(customer) = self.vrf_of(mark.tenant) else {
             return Err((frame, DropReason::NoRoute));
         };
@@ -121,7 +122,8 @@ impl Router {
         let interface = self.own.interface(transport.hop.attachment);
         let labels_bytes = ENTRY_BYTES + transport.label.map_or(0, |_| ENTRY_BYTES);
         let mtu = (interface.mtu - labels_bytes).min(interface.longest_for(&frame));
-        let (bytes, path) = (length(&frame).0, Path { transport, label });
+        let bytes = length(&frame).0;
+        let path = Path { transport, label };
         frame.len = frame.len.min((IP_AT + bytes) as u16);
         self.clamp_mss_of(frame.mark().tenant, &mut frame, mtu);
         if bytes > mtu {

@@ -72,7 +72,8 @@ impl Router {
 
     /// Returns the way of a marked packet that leaves the chain.
     pub(crate) fn way_for_trace(&self, frame: &Frame) -> Option<TracedWay> {
-        let (Mark { tenant, skips_chain, .. }, to) = (frame.mark(), destination(frame));
+        let Mark { tenant, skips_chain, .. } = frame.mark();
+        let to = destination(frame);
         let customer = self.vrf_of(tenant)?;
         if !customer.treatment.has_vpn {
             let is_own_wire = self.tenant_towards(frame, destination).is_some();

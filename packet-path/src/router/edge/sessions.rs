@@ -32,7 +32,8 @@ const BFD_MULTIHOP_PORT: u16 = 4784;
 struct Stranded;
 
 fn has_session_port(parsed: &Parsed) -> bool {
-    let (from, to) = (parsed.tuple.source.port, parsed.tuple.destination.port);
+    let from = parsed.tuple.source.port;
+    let to = parsed.tuple.destination.port;
     match parsed.transport {
         Transport::Tcp { .. } => [from, to].contains(&BGP_PORT),
         Transport::Udp => [bfd::PORT, BFD_MULTIHOP_PORT].contains(&to),
@@ -80,7 +81,8 @@ impl Vrf {
         parsed: &Parsed,
     ) -> Option<Arrival> {
         let edge = self.edge.as_ref()?;
-        let (from, to) = (parsed.tuple.source.address.ip(), parsed.tuple.destination.address.ip());
+        let from = parsed.tuple.source.address.ip();
+        let to = parsed.tuple.destination.address.ip();
         let table = self.table_id();
         if !has_session_port(parsed) || !edge.forwarding.has_session(table, from, to) {
             return None;
@@ -118,7 +120,8 @@ impl Vrf {
         }
         let is_ip = ip_bytes(frame).is_some();
         let has_session = |edge: &EdgeLink| {
-            let (from, to) = (source(frame).ip(), destination(frame).ip());
+            let from = source(frame).ip();
+            let to = destination(frame).ip();
             edge.forwarding.has_session(self.table_id(), from, to)
         };
         let is_needed = self.edge.as_ref().is_some_and(|edge| is_ip && has_session(edge))

@@ -25,7 +25,8 @@ impl Router {
     ) -> Result<Self, Box<dyn Error>> {
         let mut fib = FibWriter::new();
         let exchange = Arc::new(Exchange::new(fib.reader(), Arc::new(Doorbell::new()?)));
-        let (RouterSettings { cluster, node, .. }, exchange) = (settings, Some(&exchange));
+        let RouterSettings { cluster, node, .. } = settings;
+        let exchange = Some(&exchange);
         let parts = LayoutParts { config, cluster, node, port: None, before: None, exchange };
         let layout = Layout::new(parts);
         for (address, length) in prefixes {

@@ -48,7 +48,8 @@ pub struct Lanes<P> {
 
 impl<P> Lanes<P> {
     pub(in crate::router) fn new(bell: Arc<Doorbell>, room: LaneRoom) -> Self {
-        let (incoming, outgoing) = (Lane::new(room.incoming), Lane::new(room.outgoing));
+        let incoming = Lane::new(room.incoming);
+        let outgoing = Lane::new(room.outgoing);
         Self { bell, incoming, outgoing, lost: AtomicU64::new(0) }
     }
 

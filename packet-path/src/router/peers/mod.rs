@@ -48,7 +48,8 @@ impl Vrf {
         if let Some(arrival) = taken.or_else(|| self.on_probe_answer(frame, &parsed)) {
             return Some(arrival);
         }
-        let (from, to) = (parsed.tuple.source, parsed.tuple.destination);
+        let from = parsed.tuple.source;
+        let to = parsed.tuple.destination;
         let sender = Station::new(self.interface_of(frame).id, from.address);
         let gateway = self.layout.gateway(sender)?;
         if self.layout.node_address_towards(sender) != Some(to.address) {

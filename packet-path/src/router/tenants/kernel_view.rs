@@ -32,7 +32,8 @@ impl Router {
     /// Does [`Router::hop_towards`] for a further tenant.
     pub(in crate::router) fn hop_of_tenant(&self, passage: Passage) -> Option<Hop> {
         let Passage { tenant, side, leaves, .. } = passage;
-        let (tenants, (vrf, _)) = (self.tenants.as_ref()?, self.tenant_for_kernel(tenant)?);
+        let tenants = self.tenants.as_ref()?;
+        let (vrf, _) = self.tenant_for_kernel(tenant)?;
         if self.side_in_tenant(vrf, passage)? != side {
             return None;
         }

@@ -240,7 +240,8 @@ impl Router {
     /// Does [`Router::lacks_route`] for a tenant. The routes of a VPN are not looked up twice.
     #[inline(never)]
     pub(in crate::router) fn lacks_route_of_tenant(&self, frame: &Frame, to: &Address) -> bool {
-        let (id, side) = (frame.mark().tenant, frame.side.opposite());
+        let id = frame.mark().tenant;
+        let side = frame.side.opposite();
         let both =
             self.tenants.as_deref().and_then(|all| all.get(id).zip(all.shortcuts.summary(id)));
         both.is_some_and(|(tenant, summary)| {

@@ -129,8 +129,8 @@ impl Summary {
         let Some(to) = ipv4_destination(frame) else { return false };
         let side = frame.side;
         let (header, packet) = frame.as_mut_slice().split_at_mut(IP_AT);
-        let (header, mut packet) =
-            (EthernetFrame::new_unchecked(&*header), Ipv4Packet::new_unchecked(packet));
+        let header = EthernetFrame::new_unchecked(&*header);
+        let mut packet = Ipv4Packet::new_unchecked(packet);
         let is_own = |mac: MacAddress| mac == link.shared_mac || mac == link.node_mac;
         let address = packet.destination();
         let is_forwarded = match side {

@@ -97,7 +97,8 @@ fn push_services(message: &mut Vec<u8>, config: &Advertisements, lifetime_s: u16
 
 /// Tells the hosts to give up the services that a reload has removed, if the message has room.
 fn push_former_services(message: &mut Vec<u8>, before: &Advertisements, now: &Advertisements) {
-    let (mut former, length) = (before.clone(), message.len());
+    let mut former = before.clone();
+    let length = message.len();
     former.dns.retain(|server| !now.dns.contains(server));
     former.search.retain(|domain| !now.search.contains(domain));
     former.nat64_prefix.take_if(|prefix| Some(*prefix) == now.nat64_prefix);

@@ -92,7 +92,8 @@ impl Vrf {
 
     /// Derives everything that depends on both the layout and the topology.
     pub(in crate::router) fn derive_interfaces(&mut self) {
-        let (layout, topology) = (&self.layout, &self.topology);
+        let layout = &self.layout;
+        let topology = &self.topology;
         let derive = |id: AttachmentId| {
             let known = self.interfaces.get(usize::from(id.0));
             let is_node_mac_delivered = known.is_some_and(|it| it.is_node_mac_delivered);

@@ -52,7 +52,8 @@ impl Groups {
         let external: Vec<Address> = external.iter().copied().filter(is_v6).collect();
         let membership = |id| {
             let attachment = layout.attachment(id)?;
-            let (config, link) = (&attachment.config, layout.link(attachment.link)?);
+            let config = &attachment.config;
+            let link = layout.link(attachment.link)?;
             let own = config.addresses.iter().map(|own| own.address);
             let own = own.chain(config.node_addresses.iter().copied()).map(Address::from);
             let own = own.filter(is_v6).chain([link.shared_mac, link.node_mac].map(link_local));

@@ -52,7 +52,8 @@ impl Vrf {
         pool: &mut FramePool,
     ) -> Left {
         let interface = self.interface(hop.attachment);
-        let (mtu, own_mac) = (interface.longest_for(&frame), interface.shared_mac);
+        let mtu = interface.longest_for(&frame);
+        let own_mac = interface.shared_mac;
         if usize::from(frame.len) > IP_AT + mtu {
             return self.on_oversized(now, (frame, valid_until), hop, pool);
         }

@@ -252,8 +252,8 @@ impl Vrf {
             && let Some((attachment, reason)) = self.groups.next_due(now)
         {
             if let Some(mut frame) = self.take_frame(attachment, pool) {
-                let (groups, node) =
-                    (self.groups.of(attachment), self.interface(attachment).node_mac);
+                let groups = self.groups.of(attachment);
+                let node = self.interface(attachment).node_mac;
                 messages::write_report(&mut frame, node, groups, reason);
                 self.output.push_back(Output::Send(frame, Time(u64::MAX)));
             }

@@ -191,7 +191,8 @@ impl Vrf {
         if packet.len() < header_bytes {
             return None;
         }
-        let (from, to) = (source(frame), destination(frame));
+        let from = source(frame);
+        let to = destination(frame);
         // The side of a lateral packet says nothing about its attachment.
         let is_here = |zones: &Zones| {
             zones.get(zones.of(&from)).side == frame.side

@@ -283,7 +283,8 @@ impl Requests {
     pub(super) fn next_to_send(&mut self, now: Time) -> Option<(Station, Attempt)> {
         let place = (0..SCHEDULE.len()).find_map(|step| self.due_in(now, step))?;
         let request = &mut self.requests[place];
-        let (station, done) = (request.target.station, request.step);
+        let station = request.target.station;
+        let done = request.step;
         let Step { attempt, wait_ms } = SCHEDULE[done];
         (request.step, request.due_at) = (done + 1, now.plus_ms(wait_ms));
         self.requests.unlink(&mut self.steps[done], place);

@@ -185,7 +185,8 @@ impl<'a> Division<'a> {
             let replicas = (0..self.nodes.len()).filter(|node| self.has_replica(*node, shard));
             replicas.filter_map(move |to| {
                 let gap = loads[shard.owner] - loads[to];
-                let (gain, length) = (BOTH.gain(shard.load, gap), BOTH.length(gap));
+                let gain = BOTH.gain(shard.load, gap);
+                let length = BOTH.length(gap);
                 (length > UNEVEN && gain >= length * length / 8.0).then_some((gain, (at, to)))
             })
         });
@@ -270,7 +271,8 @@ impl<'a> Division<'a> {
 
     /// Whether the way from another division to this one is worth its moves.
     pub(super) fn is_clearly_better_than(&self, other: &Self) -> bool {
-        let (before, after) = (other.spread(), self.spread());
+        let before = other.spread();
+        let after = self.spread();
         let gains = |before: f64, after: f64| before > UNEVEN && after <= before - GAIN_MIN;
         self.idle_nodes().count() < other.idle_nodes().count()
             || gains(before.packets, after.packets)
@@ -282,7 +284,8 @@ impl<'a> Division<'a> {
         let mut notes = Vec::new();
         let idle: Vec<&str> = self.idle_nodes().map(|node| &*self.nodes[node].name).collect();
         if !idle.is_empty() {
-            let (idle, shards) = (idle.join(", "), self.shards.len());
+            let idle = idle.join(", ");
+            let shards = self.shards.len();
             notes.push(if shards < self.nodes.len().min(SHARDS_MAX - 1).min(self.loads.len()) {
                 format!(
                     "No shard is left for {idle}, and not all nodes have a table for another one. \

@@ -125,7 +125,8 @@ impl Pages {
         if change.expected.iter().any(|(key, was)| self.revision_of(key) != *was) {
             return Err(PageRefusal::Changed);
         }
-        let (mut added, mut removed) = (0, 0);
+        let mut added = 0;
+        let mut removed = 0;
         for (key, text) in &change.writes {
             added += text.as_ref().map_or(0, |text| key.len() + text.len());
             removed += self.get(key).map_or(0, |page| key.len() + page.text.len());

@@ -228,7 +228,8 @@ impl Pages {
     fn shorten_usage(&mut self) {
         loop {
             let is_large = self.bytes_under(USAGE) > USAGE_BYTES_MAX;
-            let (hours, days) = (self.under(HOURS).count(), self.under(DAYS).count());
+            let hours = self.under(HOURS).count();
+            let days = self.under(DAYS).count();
             let prefix = if hours > HOURS_KEPT || is_large && hours > 2 * DAY_HOURS {
                 HOURS
             } else if days > DAYS_KEPT || is_large && days > 0 {

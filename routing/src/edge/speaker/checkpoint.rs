@@ -55,7 +55,8 @@ impl Restatement {
         changes
             .extend(sessions.iter().map(|(id, it)| Change::Session(*id, Some(it.clone().into()))));
         changes.extend(bfd.iter().map(|(id, it)| Change::Bfd(*id, Some(*it))));
-        let (first, bytes_before) = (state.position, state.bytes_since_checkpoint);
+        let first = state.position;
+        let bytes_before = state.bytes_since_checkpoint;
         Self { first, bytes_before, cursor: Some(Cursor::default()), last_transport: None }
     }
 
@@ -84,8 +85,10 @@ impl Restatement {
         let lists =
             groups.iter().flat_map(|(set, all)| all.chunks(CHANGE_ROUTES).map(move |it| (set, it)));
         changes.extend(lists.filter_map(|(set, routes)| {
-            let (set, routes) = (&paths.sets[*set], routes.to_vec());
-            let (source, attributes) = (set.origin.source()?, set.attributes.clone());
+            let set = &paths.sets[*set];
+            let routes = routes.to_vec();
+            let source = set.origin.source()?;
+            let attributes = set.attributes.clone();
             let routes =
                 Announcement { source, scope: set.scope, via: set.via, attributes, routes };
             Some(Change::Announce(routes.into()))

@@ -74,8 +74,10 @@ impl<'a> Exporter<'a> {
         of: &EdgeExchange,
     ) -> Option<Self> {
         let PeerId { table: id, address } = config.neighbour.into();
-        let (table, plan) = (tables.table(id)?, tables.peer_plan(id, address)?);
-        let (core, agreement) = (tables.plan.core.as_ref()?, of.agreement.clone());
+        let table = tables.table(id)?;
+        let plan = tables.peer_plan(id, address)?;
+        let core = tables.plan.core.as_ref()?;
+        let agreement = of.agreement.clone();
         Some(Self { tables, table, id, core, plan, config, agreement })
     }
 
@@ -105,7 +107,8 @@ impl<'a> Exporter<'a> {
     /// Returns the next batch, unless the peer has all.
     pub(super) fn next_batch(&self, exchange: &mut EdgeExchange) -> Option<Batch> {
         let EdgeExchange { debts, places, .. } = exchange;
-        let (places, mut batch) = (places.get_or_insert(self.ends()), Batch::default());
+        let places = places.get_or_insert(self.ends());
+        let mut batch = Batch::default();
         if self.unread_entry(*places).is_some() {
             let unicast = self.table.journal.read(&mut places.unicast, BATCH_PREFIXES);
             let vpn = self.tables.vpn_journal.read(&mut places.vpn, BATCH_PREFIXES);
@@ -201,8 +204,8 @@ impl<'a> Exporter<'a> {
 
     /// Tells whether the rules of BGP let the peer have a path of its table.
     fn may_have(&self, path: Path) -> bool {
-        let (set, is_internal) =
-            (&self.tables.paths.sets[path.set], self.agreement.dialect.is_internal);
+        let set = &self.tables.paths.sets[path.set];
+        let is_internal = self.agreement.dialect.is_internal;
         let is_echo = match set.origin {
             Origin::Session { peer, is_internal: is_from_inside, .. } => {
                 let is_of_table = set.scope == RouteScope::Unicast && set.home == self.id;
@@ -214,7 +217,8 @@ impl<'a> Exporter<'a> {
     }
 
     fn add_unicast(&self, news: UnicastNews, repairs: bool, batch: &mut Batch) {
-        let (prefix, family) = (news.prefix, Family::of(news.prefix.addr()));
+        let prefix = news.prefix;
+        let family = Family::of(news.prefix.addr());
         if !self.has(family) || (self.plan.announces_default && prefix.prefix_len() == 0) {
             return;
         }

@@ -149,10 +149,13 @@ impl EdgeExchange {
         config: &PeerConfig,
         draft: &mut Draft,
     ) -> Refused {
-        let (source, family) = (self.established.source, prefixes.family);
-        let (known, mut refused) = (draft.changes.len(), Refused::default());
+        let source = self.established.source;
+        let family = prefixes.family;
+        let known = draft.changes.len();
+        let mut refused = Refused::default();
         for route in prefixes.routes() {
-            let (scope, Route { prefix, label, .. }) = (scope_of(family, &route), route);
+            let scope = scope_of(family, &route);
+            let Route { prefix, label, .. } = route;
             if !accepts(&config.accept, prefix) {
                 refused.filtered += 1;
             } else if family.is_vpn() && label < Some(Label::FIRST) {
@@ -163,7 +166,8 @@ impl EdgeExchange {
             {
                 last.routes.push((prefix, label));
             } else {
-                let (mut attributes, routes) = (attributes.clone(), vec![(prefix, label)]);
+                let mut attributes = attributes.clone();
+                let routes = vec![(prefix, label)];
                 attributes.local_preference =
                     config.local_preference.or(attributes.local_preference);
                 if !family.is_vpn() {
@@ -269,7 +273,8 @@ impl Exchange for EdgeExchange {
         shared: &mut Shared,
     ) -> Result<(), Ending> {
         let update = read_update(body, &self.agreement, journal, shared)?;
-        let (source, families) = (self.established.source, &self.agreement.families);
+        let source = self.established.source;
+        let families = &self.agreement.families;
         self.drafted_bytes += body.len();
         shared.routes.bytes += body.len();
         let ended = families.iter().position(|family| Some(*family) == update.ends);
@@ -282,7 +287,8 @@ impl Exchange for EdgeExchange {
         let draft = &mut shared.routes;
         let is_imported = update.attributes.targets().iter().any(|it| draft.imported.contains(it));
         for reach in update.reached.iter().filter(|it| families.contains(&it.prefixes.family)) {
-            let (prefixes, family) = (reach.prefixes, reach.prefixes.family);
+            let prefixes = reach.prefixes;
+            let family = reach.prefixes.family;
             let count = || prefixes.iter().count() as u64;
             let via = usable(reach.next_hop, family, config, draft.address);
             let is_wanted = is_imported || !family.is_vpn();

@@ -138,7 +138,8 @@ impl Speaker {
 
     /// Lets the peers follow the plan in the log, and the keys.
     pub(super) fn follow_plan(&mut self, now: Instant, state: &State, orders: &Orders) {
-        let (plan, revisions) = (&state.tables.plan, [state.tables.revision, orders.revision]);
+        let plan = &state.tables.plan;
+        let revisions = [state.tables.revision, orders.revision];
         if self.followed.replace(revisions) == Some(revisions) {
             return;
         }
@@ -240,7 +241,8 @@ impl Speaker {
         if exported > state.exported && (!changes.is_empty() || is_needed()) {
             changes.push(Change::Exported(exported));
         }
-        let (mut packets, mut bytes) = (Vec::new(), Vec::new());
+        let mut packets = Vec::new();
+        let mut bytes = Vec::new();
         while let Some(to) = self.peers.poll_packet(now, &mut bytes) {
             packets.push(Packet { table: TableId(to.link.0), bytes: bytes.clone() });
         }
@@ -277,10 +279,11 @@ impl Speaker {
             *paths.entry(source.peer).or_default() += accepted;
         }
         let report = |peer: &Peer<EdgeExchange>| {
-            let (id, exchange) = (PeerId::from(peer.config.neighbour), peer.exchange());
+            let id = PeerId::from(peer.config.neighbour);
+            let exchange = peer.exchange();
             let counted = exchange.and_then(|it| tables.sources.get(&it.established.source));
-            let (accepted, base) =
-                (counted.map_or(0, |it| it.accepted), peer.report(now, &self.peers.shared));
+            let accepted = counted.map_or(0, |it| it.accepted);
+            let base = peer.report(now, &self.peers.shared);
             let age_s = |it: &EdgeExchange| {
                 self.peers.shared.routes.now_s.saturating_sub(it.established.began_s)
             };

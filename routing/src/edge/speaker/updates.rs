@@ -44,7 +44,8 @@ impl Speaker {
         let count = self.peers.all.len();
         self.turn = (self.turn + 1) % count.max(1);
         for place in (self.turn..count).chain(0..self.turn) {
-            let (peer, shared) = (&mut self.peers.all[place], &mut self.peers.shared);
+            let peer = &mut self.peers.all[place];
+            let shared = &mut self.peers.shared;
             let hashes =
                 self.hashes.get(&peer.config.neighbour.into()).copied().unwrap_or_default();
             if let Some(index) = peer.established()
@@ -102,7 +103,8 @@ impl Round<'_> {
 /// Returns the messages that ask for the peer's routes, if the edge may want more of them.
 fn follow_settings(exchange: &mut EdgeExchange, hashes: Hashes) -> Result<Vec<Vec<u8>>, Ending> {
     let EdgeExchange { debts, agreement, places, .. } = exchange;
-    let (import, export) = (debts.import_hash, debts.export_hash);
+    let import = debts.import_hash;
+    let export = debts.export_hash;
     (debts.import_hash, debts.export_hash) = (hashes.import, hashes.export);
     if places.is_some() && export != hashes.export {
         debts.repairs = true;

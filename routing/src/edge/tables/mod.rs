@@ -65,7 +65,8 @@ pub(super) struct Table {
 
 impl Table {
     fn new() -> Self {
-        let (prefixes, journal) = (Prefixes::new(), Journal::default());
+        let prefixes = Prefixes::new();
+        let journal = Journal::default();
         Self { prefixes, journal, fib: FibWriter::empty(), digest: 0, table_full: 0 }
     }
 }
@@ -338,7 +339,8 @@ impl Tables {
 
     /// A route counts once for its source, however many tables import it.
     fn count(&mut self, place: Place, prefix: IpNet, path: Path, change: i64) {
-        let (set, table) = (&self.paths.sets[path.set], place.table());
+        let set = &self.paths.sets[path.set];
+        let table = place.table();
         let has_it = |other| self.has_path_of(Place::Table(other), prefix, set);
         let is_copy = match set.scope {
             // Tables get and lose a route in rising order, so these searches end at once.

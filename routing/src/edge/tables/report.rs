@@ -25,7 +25,8 @@ impl Tables {
 
     pub(in crate::edge) fn reports(&self) -> Vec<TableReport> {
         let report = |(&id, plan): (&TableId, &TablePlan)| {
-            let (vpn, parts) = (plan.vpn.as_ref(), self.parts(id));
+            let vpn = plan.vpn.as_ref();
+            let parts = self.parts(id);
             TableReport {
                 id,
                 name: plan.name.clone(),

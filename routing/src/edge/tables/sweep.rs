@@ -192,7 +192,8 @@ impl Tables {
             && self.lacks_transport(set.via) != set.is_unreachable
         {
             let turned = Set { is_unreachable: !set.is_unreachable, ..set.clone() };
-            let (giver, set) = (turned.giver(), self.paths.sets.intern(turned));
+            let giver = turned.giver();
+            let set = self.paths.sets.intern(turned);
             self.put(sweep.place, prefix, giver, Some(Path::new(set, path.label())));
             self.paths.sets.release(set);
         }

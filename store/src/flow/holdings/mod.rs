@@ -49,7 +49,8 @@ impl HeldBlock {
         holder: [u8; 16],
     ) -> Self {
         let tenant = owner.unwrap_or(TenantId(0));
-        let (start, ports) = (spec.block_start(block), spec.ports_of(slot, block));
+        let start = spec.block_start(block);
+        let ports = spec.ports_of(slot, block);
         Self { tenant, slot, start, ports, holder, subscriber_bits: spec.subscriber_bits() }
     }
 }
@@ -151,7 +152,8 @@ impl Tap {
     fn push(&self, change: HoldingChange) {
         let index = if matches!(change, HoldingChange::All(_)) { LogIndex(0) } else { self.index };
         if let Some(queue) = lock(&self.queue).upgrade() {
-            let (wall_ms, mut queue) = ((queue.wall_ms)(), lock(&queue.events));
+            let wall_ms = (queue.wall_ms)();
+            let mut queue = lock(&queue.events);
             match queue.as_mut().filter(|events| events.len() < FEED_CHANGES_MAX) {
                 Some(events) => {
                     return events.push(HoldingEvent { index, wall_ms, change });

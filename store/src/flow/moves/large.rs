@@ -167,7 +167,9 @@ impl<'a> LargePiece<'a> {
         }
         let rest = payload.strip_prefix(&[FORMAT]).ok_or("not a piece of large values")?;
         let mut reader = ByteReader(rest);
-        let (time_ms, number, attempt) = (reader.u64()?, reader.u64()?, reader.u64()?);
+        let time_ms = reader.u64()?;
+        let number = reader.u64()?;
+        let attempt = reader.u64()?;
         check_time(time_ms)?;
         let piece = Self { time_ms, number, attempt, place: reader.u32()?, edits: reader.0 };
         while !reader.0.is_empty() {
@@ -188,7 +190,8 @@ impl FlowMachine {
         let Some(Watch { large, is_lost: false, .. }) = &mut self.moving.watch else {
             return LargeTakenOut::Lost;
         };
-        let (mut out, mut edit) = (Vec::new(), LargeEdit::new());
+        let mut out = Vec::new();
+        let mut edit = LargeEdit::new();
         while out.len() < PIECE_BYTES {
             let begun = if let Some(mut begun) = large.begun.take() {
                 begun.advance(&self.large, PIECE_BYTES - out.len(), &mut edit);

@@ -211,7 +211,8 @@ impl FlowMachine {
 
     /// Returns how many more entries tenants may have beyond their reserved ones.
     fn spare_entries(&self) -> u64 {
-        let (counts, room) = (self.table.tenant_entries(), u64::from(self.specs.entries_max()));
+        let counts = self.table.tenant_entries();
+        let room = u64::from(self.specs.entries_max());
         let others = u64::from(self.table.len() - counts.listed());
         let of_tenants = (room * TENANTS_PERCENT / 100).min(room.saturating_sub(others));
         of_tenants.saturating_sub(self.tenants.reserved + u64::from(counts.unreserved()))

@@ -101,7 +101,8 @@ pub(crate) struct FittedPool {
 
 impl StoredPool {
     pub(crate) fn read(reader: &mut ByteReader<'_>) -> Result<Self, &'static str> {
-        let (mut owner, mut version) = (None, 0);
+        let mut owner = None;
+        let mut version = 0;
         if reader.0.first() == Some(&MARK) {
             reader.array::<1>()?;
             (owner, version) = (Some(TenantId(reader.u16()?)), reader.u64()?);

@@ -204,7 +204,8 @@ pub(crate) fn is_terms(payload: &[u8]) -> bool {
 #[must_use]
 pub fn encode_terms(mut list: Vec<&TenantTerms>) -> Vec<Vec<u8>> {
     list.sort_by_key(|terms| terms.tenant);
-    let (mut entries, mut rest) = (Vec::new(), &list[..]);
+    let mut entries = Vec::new();
+    let mut rest = &list[..];
     while !rest.is_empty() {
         let mut sizes = Vec::new();
         let fits = |terms: &&&TenantTerms| {

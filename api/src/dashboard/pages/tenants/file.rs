@@ -60,8 +60,10 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
 }
 
 async fn content(viewer: &Viewer) -> Result<Markup, Problem> {
-    let (Selection { version }, Visit { tenant, client, .. }) = (viewer.query()?, viewer.visit()?);
-    let (present, name) = (&tenant.record.version, &tenant.file.name);
+    let Selection { version } = viewer.query()?;
+    let Visit { tenant, client, .. } = viewer.visit()?;
+    let present = &tenant.record.version;
+    let name = &tenant.file.name;
     let history = client.tenant_history(name).await?;
     let is_chosen = |it: &&TenantVersion| it.number == version.unwrap_or(present.number);
     let lacking = || Problem::new(ProblemKind::NotFound, "that version is not kept");
@@ -115,7 +117,8 @@ pub(in crate::dashboard) async fn submit(
         confirm_within_s: Some(draft.confirm_within_s).filter(|seconds| *seconds > 0),
         ..FileChange::default()
     };
-    let (scope, tenant) = (&viewer.scope, &visit.tenant);
+    let scope = &viewer.scope;
+    let tenant = &visit.tenant;
     let outcome = viewer.api.apply_tenant(&visit.caller, &tenant.file.name, change).await;
     let (status, head) = match outcome {
         Ok(report) if draft.is_reviewed => return after_change(&viewer, &report),
@@ -136,7 +139,8 @@ pub(in crate::dashboard) async fn confirm(viewer: Viewer, body: Bytes) -> Respon
 
 pub(in crate::dashboard) async fn undo(viewer: Viewer, body: Bytes) -> Response {
     let undoing = async {
-        let (Decision { deadline_ms, after }, visit) = (fields(&body)?, viewer.visit()?);
+        let Decision { deadline_ms, after } = fields(&body)?;
+        let visit = viewer.visit()?;
         let record = &visit.tenant.record;
         // An old page must not take back a later change.
         if after.is_none()

@@ -70,8 +70,11 @@ fn bird_router(segment: &Segment) -> String {
     let mut text = format!("{BIRD_COMMON}router id {};\n", segment.of_router()[0]);
     let keys = [format!("password \"{KEY}\";"), String::new()];
     for (at, family) in ["ipv4", "ipv6"].into_iter().enumerate() {
-        let (own, network) = (&segment.of_router()[at], &segment.networks(0)[at]);
-        let (behind, key, own_as) = (segment.behind[at], &keys[at], segment.router_as);
+        let own = &segment.of_router()[at];
+        let network = &segment.networks(0)[at];
+        let behind = segment.behind[at];
+        let key = &keys[at];
+        let own_as = segment.router_as;
         let _ = write!(
             text,
             "protocol kernel {{ merge paths on; {family} {{ export where source = RTS_BGP; }}; }}\n\
@@ -88,7 +91,8 @@ fn bird_router(segment: &Segment) -> String {
 pub(crate) fn start_bird_host(lab: &Lab, host: u16) -> Result<Daemon, LabError> {
     let mut text = format!("{BIRD_COMMON}router id {};\n", SEGMENTS[0].of_host(host)[0]);
     for (segment, prefix) in SEGMENTS.iter().zip(["0.0.0.0/0", POOL]) {
-        let ([own, _], [router, _]) = (segment.of_host(host), segment.of_router());
+        let [own, _] = segment.of_host(host);
+        let [router, _] = segment.of_router();
         lab.ip(Host::Node(host), &format!("addr replace {own}/24 dev {}\n", segment.side))?;
         let _ = write!(
             text,
@@ -103,7 +107,8 @@ pub(crate) fn start_bird_host(lab: &Lab, host: u16) -> Result<Daemon, LabError> 
 }
 
 fn frr_router(segment: &Segment) -> String {
-    let ([id, _], [v4, v6]) = (segment.of_router(), segment.networks(0));
+    let [id, _] = segment.of_router();
+    let [v4, v6] = segment.networks(0);
     let Segment { router_as, behind: [behind_v4, behind_v6], .. } = segment;
     format!(
         "route-map ALL permit 10\n\

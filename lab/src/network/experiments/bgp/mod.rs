@@ -116,7 +116,8 @@ impl Round<'_> {
         eprintln!("{name}: BIRD on the hosts ...");
         let of_bird: Result<Vec<_>, _> = Step::ALL.iter().map(|it| self.harm_bird(*it)).collect();
         let of_bird = of_bird?;
-        let (mut nodes, bgp) = (Nodes::new(lab)?, nodes::sessions_with_routers(lab)?);
+        let mut nodes = Nodes::new(lab)?;
+        let bgp = nodes::sessions_with_routers(lab)?;
         (1..lab.config.nodes).try_for_each(|host| nodes.start(host, &bgp))?;
         until_next_hops(lab, lab.config.nodes - 1)?;
         wait_for_ping(lab, System::Cluster)?;
@@ -143,7 +144,8 @@ impl Round<'_> {
 
     /// Takes a step with BIRD in the place of the nodes, if the step harms one.
     fn harm_bird(&self, step: Step) -> Result<Vec<Duration>, LabError> {
-        let (lab, last) = (self.lab, self.lab.config.nodes);
+        let lab = self.lab;
+        let last = self.lab.config.nodes;
         let Some(signal) = step.signal() else { return Ok(Vec::new()) };
         let others: Result<Vec<_>, _> =
             (1..last).map(|it| daemons::start_bird_host(lab, it)).collect();

@@ -153,8 +153,10 @@ impl<'a> Nodes<'a> {
             true => format!("{{ form = {{ shards = {} }} }}", self.lab.config.nodes),
             false => format!("{{ join = {{ seeds = {seeds:?} }} }}"),
         };
-        let (listen, directory) = (control(host), self.directory.join(format!("n{host}")));
-        let (directory, key) = (directory.display(), self.lab.directory().join(KEY_FILE));
+        let listen = control(host);
+        let directory = self.directory.join(format!("n{host}"));
+        let directory = directory.display();
+        let key = self.lab.directory().join(KEY_FILE);
         let mut text = format!(
             "cluster = \"{DEFAULT_CLUSTER}\"\nname = \"n{host}\"\nlisten = \"{listen}:{PORT}\"\n\
              metrics = \"{listen}:{METRICS_PORT}\"\nkey-file = \"{}\"\nstart = {start}\n\
@@ -164,7 +166,9 @@ impl<'a> Nodes<'a> {
             cluster::port_and_chain(&self.lab.config),
         );
         for segment in &SEGMENTS {
-            let (side, shared, own) = (segment.side, segment.networks(1), segment.of_host(host));
+            let side = segment.side;
+            let shared = segment.networks(1);
+            let own = segment.of_host(host);
             let _ = writeln!(
                 text,
                 "[router.{side}]\nmac = {:?}\naddresses = {shared:?}\nnode-addresses = {own:?}",

@@ -30,10 +30,12 @@ pub(super) fn of(rows: &[Row]) -> LabReport {
     let left = ["inside, outside", "step"].map(|title| (title, Align::Left));
     let right = ["downloads", "failed", "packets", "lost", "gone after ms", "BIRD", "ratio"];
     let mut table = TextTable::new(&[&left[..], &right.map(|it| (it, Align::Right))].concat());
-    let (mut cases, mut steps) = (Vec::new(), Vec::new());
+    let mut cases = Vec::new();
+    let mut steps = Vec::new();
     for Row { routers, step, downloads, packets, node_gone, bird_gone } in rows {
         let failures: Vec<_> = downloads.iter().filter_map(|it| it.failure.clone()).collect();
-        let (all, failed) = (downloads.len() as u64, failures.len() as u64);
+        let all = downloads.len() as u64;
+        let failed = failures.len() as u64;
         let lost = packets.sent.saturating_sub(packets.received);
         let [node_ms, bird_ms] = [node_gone, bird_gone].map(|times| mean_ms(times));
         let ratio = node_ms.zip(bird_ms).map(|(node, bird)| node / bird);

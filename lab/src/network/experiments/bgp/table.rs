@@ -83,7 +83,8 @@ fn read(path: &Path) -> Result<Routes, LabError> {
 }
 
 fn sender(routes: &Routes) -> String {
-    let ([own, _], [network, _]) = (OUTSIDE.of_router(), OUTSIDE.networks(0));
+    let [own, _] = OUTSIDE.of_router();
+    let [network, _] = OUTSIDE.networks(0);
     let mut text = format!(
         "router id {own};\nprotocol device {{}}\n\
          protocol bgp {{ local {own} as {}; neighbor range {network} as {NODES_AS}; {BIRD_EAGER}\n\
@@ -105,10 +106,13 @@ fn measure(
 ) -> Result<Vec<Cost>, LabError> {
     let pids = || processes.iter().map(|process| process.id());
     let times = || Vec::from_iter(pids().map(processor_time));
-    let (memory, before, began) =
-        (Vec::from_iter(pids().map(private_bytes)), times(), Instant::now());
+    let memory = Vec::from_iter(pids().map(private_bytes));
+    let before = times();
+    let began = Instant::now();
     begin()?;
-    let (mut first, mut last, mut routes) = (began, began, 0);
+    let mut first = began;
+    let mut last = began;
+    let mut routes = 0;
     let mut used = before.clone();
     while (routes == 0 || last.elapsed() < QUIET) && began.elapsed() < TIMEOUT {
         let now = count()?;
@@ -131,7 +135,9 @@ fn measure(
 /// The nodes run meanwhile, so that both have the same share of the machine.
 fn learn_with_bird(lab: &Lab) -> Result<Cost, LabError> {
     // A node has the usual address of this host.
-    let (host, [own, _], [router, _]) = (Host::Node(2), OUTSIDE.of_host(100), OUTSIDE.of_router());
+    let host = Host::Node(2);
+    let [own, _] = OUTSIDE.of_host(100);
+    let [router, _] = OUTSIDE.of_router();
     lab.ip(host, &format!("addr replace {own}/24 dev outside\n"))?;
     let config = format!(
         "router id {own};\nprotocol device {{}}\n\
@@ -159,7 +165,8 @@ fn learn_with_nodes(
 ) -> Result<Vec<Learner>, LabError> {
     let read = || (1..=hosts).map(|host| nodes.metrics(host)).collect::<Result<Vec<_>, _>>();
     let before = read()?;
-    let (mut lapses, mut routes) = (vec![0; before.len()], vec![0; before.len()]);
+    let mut lapses = vec![0; before.len()];
+    let mut routes = vec![0; before.len()];
     let count = || {
         for (at, now) in read()?.iter().enumerate() {
             lapses[at] += u64::from(now.sum(OWNED) < before[at].sum(OWNED));
@@ -193,7 +200,8 @@ fn compare(lab: &Lab, routes: &Routes, session: Session) -> Result<LabReport, La
     (1..=lab.config.nodes).try_for_each(|host| nodes.start(host, ""))?;
     eprintln!("BIRD learns them ...");
     let bird = learn_with_bird(lab)?;
-    let ([address, _], asn) = (OUTSIDE.of_router(), OUTSIDE.router_as);
+    let [address, _] = OUTSIDE.of_router();
+    let asn = OUTSIDE.router_as;
     let peer =
         format!("address = \"{address}\"\naccept = [\"all\"]\nprefixes-max = {}\n", routes.len());
     let learners = match session {
@@ -205,7 +213,8 @@ fn compare(lab: &Lab, routes: &Routes, session: Session) -> Result<LabReport, La
         }
         Session::OfCluster => {
             eprintln!("the cluster learns them ...");
-            let (edge, peer) = (Edge::near(lab), format!("[[peer]]\nasn = {asn}\n{peer}"));
+            let edge = Edge::near(lab);
+            let peer = format!("[[peer]]\nasn = {asn}\n{peer}");
             edge.apply("")?;
             // The edge's own routes must not count as learned.
             for host in 1..=lab.config.nodes {

@@ -114,7 +114,8 @@ impl<'a> Fabric<'a> {
     /// Spreads the frames for the shared addresses over the nodes of these hosts.
     pub(super) fn spread(&self, hosts: &[u16]) -> Result<(), LabError> {
         let places = hosts.iter().enumerate().map(|(at, host)| format!("{at} : \"n{host}\""));
-        let (count, places) = (hosts.len(), Vec::from_iter(places).join(", "));
+        let count = hosts.len();
+        let places = Vec::from_iter(places).join(", ");
         SEGMENTS.iter().try_for_each(|segment| {
             let rules = format!(
                 "table netdev spread {{\n}}\ndelete table netdev spread\n\

@@ -94,7 +94,8 @@ impl Far {
         );
         let mut command = lab.command(HOST, &program()?.to_string_lossy());
         command.args(["node", "--config"]).arg(lab.write("nodes/far.toml", &text)?);
-        let (process, edge) = (Daemon::start(lab, command, "nodes/far.log")?, Edge::far(lab, HOST));
+        let process = Daemon::start(lab, command, "nodes/far.log")?;
+        let edge = Edge::far(lab, HOST);
         until("the far node", || Ok(edge.order("status").is_ok()))?;
         // Its labels differ from those of the near edge, so a capture tells them apart.
         edge.apply(&format!(

@@ -82,7 +82,8 @@ impl Feeder {
 
     /// Opens the session with a router.
     pub(super) fn connect(lab: &Lab, router: &Router) -> Result<Self, LabError> {
-        let ([address, address_v6], is_vpn) = (router.feeder_link(2), router.site().is_none());
+        let [address, address_v6] = router.feeder_link(2);
+        let is_vpn = router.site().is_none();
         let voice = Voice {
             asn: router.feeder_asn() as u16,
             address: address.parse().expect("an address"),
@@ -105,7 +106,8 @@ impl Feeder {
             Ok(stream.is_some())
         })?;
         let (stream, heard) = (stream.expect("it is ready"), Arc::<Mutex<Heard>>::default());
-        let (input, kept) = (stream.try_clone().map_err(LabError::socket)?, heard.clone());
+        let input = stream.try_clone().map_err(LabError::socket)?;
+        let kept = heard.clone();
         std::thread::spawn(move || {
             let Err(end) = listen(BufReader::new(input), &kept);
             locked(&kept).end = Some(end.to_string());

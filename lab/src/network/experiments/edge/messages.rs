@@ -52,7 +52,8 @@ impl Voice {
 
     /// Returns an OPEN with both families and no hold time.
     pub(super) fn open(self) -> Vec<u8> {
-        let ([high, low], [.., kind]) = (self.asn.to_be_bytes(), self.family(false));
+        let [high, low] = self.asn.to_be_bytes();
+        let [.., kind] = self.family(false);
         let abilities = [1, 4, 0, 1, 0, kind, 1, 4, 0, 2, 0, kind, 65, 4, 0, 0, high, low];
         message(
             1,
@@ -62,7 +63,8 @@ impl Voice {
 
     /// Returns an UPDATE. Its changes have one family, and all or none of them are withdrawals.
     pub(super) fn update(self, changes: &[Change], target: u32, community: u16) -> Vec<u8> {
-        let ((first, label), asn) = (changes[0], self.asn.to_be_bytes());
+        let (first, label) = changes[0];
+        let asn = self.asn.to_be_bytes();
         let is_ipv6 = first.prefix.addr().is_ipv6();
         let mut routes = Vec::new();
         for (Key { prefix, distinguisher }, label) in changes {
@@ -126,7 +128,9 @@ fn part<'a>(bytes: &mut &'a [u8], length_bytes: usize) -> Option<&'a [u8]> {
 /// Reads a list of prefixes of a family.
 fn routes(mut bytes: &[u8], family: [u8; 3], are_new: bool, all: &mut Vec<Change>) -> Option<()> {
     while let Some(&(mut bits)) = bytes.split_off_first() {
-        let (mut label, mut distinguisher, mut address) = (0, 0, [0; 16]);
+        let mut label = 0;
+        let mut distinguisher = 0;
+        let mut address = [0; 16];
         if family[2] == VPN {
             let [a, b, c, _, _, _, _, number @ ..] =
                 <[u8; 11]>::try_from(bytes.split_off(..11)?).ok()?;
@@ -146,7 +150,8 @@ fn routes(mut bytes: &[u8], family: [u8; 3], are_new: bool, all: &mut Vec<Change
 
 /// Reads the body of an UPDATE.
 pub(super) fn changes(mut body: &[u8]) -> Option<Vec<Change>> {
-    let (mut all, plain) = (Vec::new(), [0, 1, UNICAST]);
+    let mut all = Vec::new();
+    let plain = [0, 1, UNICAST];
     routes(part(&mut body, 2)?, plain, false, &mut all)?;
     let mut attributes = part(&mut body, 2)?;
     while let Some(&[flags, kind]) = attributes.split_off(..2) {
@@ -172,7 +177,8 @@ mod tests {
         for (is_vpn, prefix) in
             [(true, "32.1.2.0/24"), (true, "2001:db8::/64"), (false, "8.0.0.0/7")]
         {
-            let (address, address_v6) = (Ipv4Addr::LOCALHOST, Ipv6Addr::LOCALHOST);
+            let address = Ipv4Addr::LOCALHOST;
+            let address_v6 = Ipv6Addr::LOCALHOST;
             let voice = Voice { asn: 65_001, address, address_v6, is_vpn };
             let key = Key { prefix: prefix.parse().unwrap(), distinguisher: u32::from(is_vpn) };
             for label in [None, Some(1_000_000 * u32::from(is_vpn))] {

@@ -30,7 +30,8 @@ impl<'a> Provider<'a> {
     /// Starts a node on each host, with further tables in its file.
     pub(super) fn start(lab: &'a Lab, tables: String) -> Result<Self, LabError> {
         check_hosts(lab)?;
-        let (fabric, mut nodes) = (Fabric::new(lab)?, Nodes::new(lab)?);
+        let fabric = Fabric::new(lab)?;
+        let mut nodes = Nodes::new(lab)?;
         let hosts = Vec::from_iter(1..=lab.config.nodes);
         hosts.iter().try_for_each(|host| nodes.start(*host, &tables))?;
         fabric.spread(&hosts)?;

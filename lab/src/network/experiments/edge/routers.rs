@@ -117,7 +117,8 @@ impl Router {
     }
 
     fn bird(&self, lab: &Lab) -> String {
-        let (asn, [id, _]) = (self.asn(), self.feeder_link(1));
+        let asn = self.asn();
+        let [id, _] = self.feeder_link(1);
         let mut text = format!("{BIRD_COMMON}{BIRD_VPN_TABLES}router id {id};\n");
         let mut session = |name: &str, address: &str, peer_as: u32, rest: &str| {
             let _ = writeln!(
@@ -149,7 +150,8 @@ impl Router {
     }
 
     fn frr(&self, lab: &Lab) -> String {
-        let ([id, _], [feeder, _]) = (self.feeder_link(1), self.feeder_link(2));
+        let [id, _] = self.feeder_link(1);
+        let [feeder, _] = self.feeder_link(2);
         // FRR 8 takes a route that differs only in its label for a duplicate.
         let mut text = format!(
             "router bgp {}\n bgp router-id {id}\n no bgp default ipv4-unicast\n\
@@ -164,7 +166,8 @@ impl Router {
             let _ = writeln!(text, " neighbor {address} remote-as {NODES_AS}");
             text.extend(lines.iter().map(|line| format!(" neighbor {address} {line}\n")));
         };
-        let (edges, password) = (self.edge_addresses(), format!("password {KEY}"));
+        let edges = self.edge_addresses();
+        let password = format!("password {KEY}");
         let watched = "bfd check-control-plane-failure";
         // Without `solo`, FRR sends routes back to their source.
         edges

@@ -13,7 +13,8 @@ pub(super) struct Sheet {
 
 impl Sheet {
     pub(super) fn new() -> Self {
-        let (left, right) = (Align::Left, Align::Right);
+        let left = Align::Left;
+        let right = Align::Right;
         let columns = [("figure", left), ("at", left), ("measured", right), ("target", right)];
         Self { table: TextTable::new(&columns), cases: Vec::new() }
     }

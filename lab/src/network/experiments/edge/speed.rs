@@ -109,13 +109,16 @@ fn measure<const N: usize>(
     loads: [&[Frame]; N],
 ) -> Result<[Rates; N], LabError> {
     let open = || Interface::find("n1").and_then(|it| it.packet_socket()).map_err(io::Error::other);
-    let (socket, counter) =
-        (lab.at(Host::Inner, open)?, LinkCounter::open(lab, Host::Outer, "n1")?);
-    let (mut all, mut loads) = (loads.map(|_| Rates::default()), loads.map(|it| it.iter().cycle()));
+    let socket = lab.at(Host::Inner, open)?;
+    let counter = LinkCounter::open(lab, Host::Outer, "n1")?;
+    let mut all = loads.map(|_| Rates::default());
+    let mut loads = loads.map(|it| it.iter().cycle());
     // The first round fills the caches.
     for (round, at) in (0..=options.rounds.count).flat_map(|it| (0..N).map(move |at| (it, at))) {
-        let (rates, frames) = (&mut all[at], &mut loads[at]);
-        let (before, time) = (counter.received()?, processor_time(pid));
+        let rates = &mut all[at];
+        let frames = &mut loads[at];
+        let before = counter.received()?;
+        let time = processor_time(pid);
         let generator = |ended: &AtomicBool| {
             pace(&Window::new(before), BURST as u64, &counter, ended, || {
                 let parts = [(); BURST].map(|()| [IoSlice::new(frames.next().expect("a cycle"))]);
@@ -144,7 +147,8 @@ fn of_node(
     routes: &[Route],
     frames: &[Frame],
 ) -> Result<[Rates; 3], LabError> {
-    let (mut nodes, edge) = (Nodes::new(lab)?, Edge::near(lab));
+    let mut nodes = Nodes::new(lab)?;
+    let edge = Edge::near(lab);
     nodes.start(1, &format!("routes = ['default via {CORE}']\n"))?;
     let pid = nodes.running[&1].id();
     let listener = lab.at(Host::Outer, || TcpListener::bind((CORE, 179)))?;
@@ -272,7 +276,9 @@ pub(crate) fn run(whole: &Lab, options: &Options) -> Result<LabReport, LabError>
 }
 
 fn report(prefixes: usize, node: &[Rates; 3], switch: &[Rates; 2]) -> LabReport {
-    let ([nat, few, all], [switch_few, switch_all], mut sheet) = (node, switch, Sheet::new());
+    let [nat, few, all] = node;
+    let [switch_few, switch_all] = switch;
+    let mut sheet = Sheet::new();
     let rows = [
         ("NAT, 1,000 flows", nat),
         ("edge, 1,000 destinations", few),

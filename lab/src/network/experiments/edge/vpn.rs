@@ -78,7 +78,8 @@ impl Kind {
     /// Downloads the customer's file again and again.
     fn download(self, lab: &Lab, checksum: u32, has_ended: &AtomicBool) -> Vec<Download> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let ([from, to], mut all) = (self.sites(), Vec::new());
+        let [from, to] = self.sites();
+        let mut all = Vec::new();
         let [v4, v6] = to.addresses(2);
         let url = format!("http://{}/{CONTENT}", [v4, format!("[{v6}]")][self.family]);
         while let Some(runtime) =
@@ -100,10 +101,13 @@ impl Kind {
 }
 
 pub(crate) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
-    let (kind, kills) = (far::choose(&options.edge)?, options.edge.kills.unwrap_or(KILLS));
+    let kind = far::choose(&options.edge)?;
+    let kills = options.edge.kills.unwrap_or(KILLS);
     eprintln!("edges and routers start ...");
     let mut provider = Provider::start(lab, String::new())?;
-    let (fabric, edge, reflector) = (&provider.fabric, &provider.edge, ROUTERS[0].address());
+    let fabric = &provider.fabric;
+    let edge = &provider.edge;
+    let reflector = ROUTERS[0].address();
     fabric.add_to_core(ROUTERS[0].host(), &reflector)?;
     let mut daemons =
         vec![start_bird(lab, ROUTERS[0].host(), &reflector_between_edges(&reflector))?];
@@ -133,7 +137,8 @@ pub(crate) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
     sheet.figure("kills", "the speaker", kills, "");
     let traffic = kill_under_traffic(lab, &mut provider, &servers, kills, &mut sheet)?;
     let stacks = judge_stacks(lab, capture, labels, &mut sheet)?;
-    let (mut crossed, mut resets) = (0, 0);
+    let mut crossed = 0;
+    let mut resets = 0;
     for site in SITES.iter().chain(&far::SITES) {
         let [own, foreign] = witness::arrivals(lab, site)?;
         sheet.none(
@@ -184,7 +189,8 @@ fn kill_under_traffic(
     })?;
     let mut all = Vec::new();
     for ((kind, pings), downloads) in KINDS.iter().zip(pings).zip(downloads) {
-        let (name, pings) = (kind.name(), pings.end(lab)?);
+        let name = kind.name();
+        let pings = pings.end(lab)?;
         let lost = pings.sent.saturating_sub(pings.received);
         sheet.figure("pings lost", &name, format!("{lost} of {}", pings.sent), "");
         // Only the frames for a dead node are lost, until the switches notice its end.
@@ -206,13 +212,15 @@ fn judge_stacks(
     [near, far]: [[[u32; 2]; 2]; 2],
     sheet: &mut Sheet,
 ) -> Result<Vec<Value>, LabError> {
-    let (mut seen, mut all) = (capture.end(lab)?, Vec::new());
+    let mut seen = capture.end(lab)?;
+    let mut all = Vec::new();
     for (is_reply, transport, labels) in [(false, TO_FAR, far), (true, TO_NEAR, near)] {
         for kind @ Kind { customer, family } in KINDS {
             let echo = Echo { length: LENGTHS[customer][family], is_reply };
             let mut stacks = Vec::from_iter(seen.remove(&echo).unwrap_or_default());
             stacks.sort_by_key(|stack| std::cmp::Reverse(stack.len()));
-            let (label, name) = (labels[customer][family], kind.name());
+            let label = labels[customer][family];
+            let name = kind.name();
             let figure = if is_reply { "labels of replies" } else { "labels of requests" };
             sheet.exactly(
                 figure,

@@ -42,8 +42,8 @@ pub(super) struct Pings {
 
 impl Pings {
     pub(super) fn start(lab: &Lab, sites: [Site; 2], family: usize) -> Result<Self, LabError> {
-        let (mut command, log) =
-            (ping(lab, sites, family), format!("ping-{}{family}.log", sites[0].host));
+        let mut command = ping(lab, sites, family);
+        let log = format!("ping-{}{family}.log", sites[0].host);
         command.args(["-i", "0.05"]);
         Ok(Self { process: Daemon::start(lab, command, &log)?, log })
     }

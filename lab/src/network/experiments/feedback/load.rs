@@ -145,7 +145,8 @@ async fn request(from: Ipv4Addr) -> Option<Duration> {
 }
 
 async fn be_good(clock: Clock) -> Vec<Second> {
-    let (mut turns, mut requests) = (interval(Duration::from_secs(1) / GOOD_PER_S), JoinSet::new());
+    let mut turns = interval(Duration::from_secs(1) / GOOD_PER_S);
+    let mut requests = JoinSet::new();
     for number in 0.. {
         turns.tick().await;
         let Some(second) = clock.second() else { break };
@@ -171,7 +172,8 @@ async fn be_greedy(clock: Clock) {
 
 /// Keeps one connection to the end. It fails if that breaks, or changes its backend.
 async fn stay(from: Ipv4Addr, clock: Clock) -> io::Result<()> {
-    let (mut stream, mut first) = (timeout(LONG_TIMEOUT, connect(from)).await??, None);
+    let mut stream = timeout(LONG_TIMEOUT, connect(from)).await??;
+    let mut first = None;
     while clock.second().is_some() {
         stream.write_u8(PING).await?;
         let backend = timeout(LONG_TIMEOUT, stream.read_u8()).await??;

@@ -238,7 +238,8 @@ impl Resource {
             let samples = process.samples.iter().filter(|sample| part.contains(&sample.at_ms));
             samples.map(self.read).min().unwrap_or(0)
         });
-        let (most, unit) = (before + (self.slack)(before), self.unit);
+        let most = before + (self.slack)(before);
+        let unit = self.unit;
         let figures =
             format!("{}, then {}, in {}", before / unit, after / unit, span(life.length_ms()));
         let failure = unless(after <= most, &format!("it has grown beyond {}", most / unit));

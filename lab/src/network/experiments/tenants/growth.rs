@@ -26,7 +26,8 @@ pub(super) fn run(plan: &Plan, findings: &mut Findings) -> Result<(), LabError> 
     };
     // The first tenant also pays for what all of them share.
     bed.apply(&idle[..1])?;
-    let (before, began) = (memory(&bed), Instant::now());
+    let before = memory(&bed);
+    let began = Instant::now();
     bed.apply(&idle[1..])?;
     let applied_s = began.elapsed().as_secs_f64();
     let each_kib = |(after, before): (u64, u64)| {
@@ -54,7 +55,8 @@ pub(super) fn run(plan: &Plan, findings: &mut Findings) -> Result<(), LabError> 
 fn first_packet_ms(bed: &mut Testbed, mut tenant: Tenant) -> Result<f64, LabError> {
     tenant.known_flows = 1;
     // The sink needs one flow, and the file the neighbours of all.
-    let (file, text) = (bed.directory().join("tenant.toml"), Tenant::small(tenant.number).file());
+    let file = bed.directory().join("tenant.toml");
+    let text = Tenant::small(tenant.number).file();
     own_files::write(&file, PRIVATE, text.as_bytes()).map_err(LabError::file(&file))?;
     bed.sinks.add(tenant);
     let node = bed.members[0].node.ready.listen.to_string();

@@ -77,7 +77,9 @@ impl Run<'_> {
         let listed = ledger.crashes.len();
         let wrong_gaps = (listed != crashes).then(|| format!("{listed} gaps instead of {crashes}"));
         self.findings.case(name, fault.or(wrong_gaps));
-        let (got, metered, flows) = (self.packets_at_sinks(), ledger.packets(), ledger.flows());
+        let got = self.packets_at_sinks();
+        let metered = ledger.packets();
+        let flows = ledger.flows();
         let all = json!({ "at_sinks": got, "metered": metered, "flows": flows, "gaps": listed });
         self.findings.detail(name, all);
     }
@@ -92,7 +94,8 @@ impl Run<'_> {
         self.bed.begin(self.usual_streams());
         self.bed.send_for(self.time);
         self.bed.finish()?;
-        let (ledger, none) = (Ledger::read(&self.bed)?, ByTenant::new());
+        let ledger = Ledger::read(&self.bed)?;
+        let none = ByTenant::new();
         // A commit with an unknown outcome drops its packet, and counts no flow.
         let flows: u64 = self.bed.sinks.iter().map(|sink| sink.flows_sent()).sum();
         let lacks_flows = (ledger.flows() + repeated < flows)

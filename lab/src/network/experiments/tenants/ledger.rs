@@ -29,7 +29,8 @@ pub(super) struct Ledger {
 impl Ledger {
     /// Waits for the reports. A killed node holds them up until its gap is listed.
     pub(super) fn read(bed: &Testbed) -> Result<Self, LabError> {
-        let (began, quiet_ms) = (Instant::now(), wall_ms() + COUNTING_MS);
+        let began = Instant::now();
+        let quiet_ms = wall_ms() + COUNTING_MS;
         let mut query = UsageQuery::default();
         query.until_ms = quiet_ms + PERIOD_AHEAD_MS;
         loop {
@@ -82,7 +83,9 @@ impl Ledger {
             sinks.iter().find_map(|sink| {
                 let [least, most] = [least, most]
                     .map(|all| all.get(&sink.tenant.number).copied().unwrap_or_default());
-                let (metered, got, flows) = (self.of(sink), sink.counts, sink.flows_sent());
+                let metered = self.of(sink);
+                let got = sink.counts;
+                let flows = sink.flows_sent();
                 let fits = |at: usize| {
                     let missing = got[at].checked_sub(metered[at]);
                     missing.is_some_and(|missing| (least[at]..=most[at]).contains(&missing))
@@ -111,7 +114,8 @@ mod tests {
 
     #[test]
     fn usage_may_differ_from_the_sinks_only_by_what_a_gap_explains() {
-        let (tenant, mut sinks) = (Tenant::small(1), Sinks::default());
+        let tenant = Tenant::small(1);
+        let mut sinks = Sinks::default();
         sinks.add(tenant);
         for _ in 0..3 {
             sinks.take(nearstate_placement::Side::Outside, tenant.request(0).frame());

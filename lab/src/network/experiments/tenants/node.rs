@@ -109,7 +109,8 @@ impl Node {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors);
         let mut process = Process(command.spawn().map_err(failed)?);
         let output = process.0.stdout.as_mut().expect("standard output is a pipe");
-        let (mut scanner, mut bytes) = (ReadyScanner::new(name.clone()), [0; 256]);
+        let mut scanner = ReadyScanner::new(name.clone());
+        let mut bytes = [0; 256];
         let ready = loop {
             let count = output.read(&mut bytes).map_err(failed)?;
             if count == 0 {

@@ -41,7 +41,8 @@ pub(super) struct Reading {
 fn measure(bed: &mut Testbed, streams: Vec<Stream>, time: Duration) -> Result<Reading, LabError> {
     let pid = bed.members[0].node.pid();
     let times = || [thread_time(pid, "pipe-0"), processor_time(pid), own_processor_time()];
-    let (before, began) = (times(), Instant::now());
+    let before = times();
+    let began = Instant::now();
     bed.begin(streams);
     bed.send_until(|bed| {
         // On a busy machine a short time may be over before the first packet.
@@ -49,7 +50,8 @@ fn measure(bed: &mut Testbed, streams: Vec<Stream>, time: Duration) -> Result<Re
         began.elapsed() >= limit || bed.streams.iter().any(Stream::is_used_up)
     });
     let streams = bed.finish()?;
-    let (seconds, after) = (began.elapsed().as_secs_f64(), times());
+    let seconds = began.elapsed().as_secs_f64();
+    let after = times();
     let [pipe_seconds, node_seconds, generator_seconds] =
         [0, 1, 2].map(|at| after[at].saturating_sub(before[at]).as_secs_f64());
     Ok(Reading { seconds, pipe_seconds, node_seconds, generator_seconds, streams })

@@ -58,7 +58,8 @@ impl Findings {
     pub(super) fn new(plan: &Plan) -> Self {
         let right = ["result", "ratio", "pipe", "node"].map(|title| (title, Align::Right));
         let columns = [&[("figure", Align::Left)], &right[..], &[("target", Align::Left)]].concat();
-        let (rounds, seconds) = (plan.rounds.count, plan.rounds.time.as_secs_f64());
+        let rounds = plan.rounds.count;
+        let seconds = plan.rounds.time.as_secs_f64();
         let json = json!({ "tenants": plan.tenants, "rounds": rounds, "seconds": seconds });
         Self { table: TextTable::new(&columns), json, cases: Vec::new() }
     }

@@ -45,7 +45,8 @@ pub(super) struct Tenant {
 impl Tenant {
     /// Each of its four slots has room for all its flows.
     pub(super) const fn small(number: u16) -> Self {
-        let (known_flows, entries) = (SMALL_FLOWS, 800);
+        let known_flows = SMALL_FLOWS;
+        let entries = 800;
         Self { number, has_own_outside: false, known_flows, entries, is_large: false, limits: None }
     }
 
@@ -143,7 +144,9 @@ impl Tenant {
             None if self.is_large => "new_flows_per_s = 100000000".to_owned(),
             None => String::new(),
         };
-        let (name, slots, entries) = (self.name(), if self.is_large { 1 } else { 4 }, self.entries);
+        let name = self.name();
+        let slots = if self.is_large { 1 } else { 4 };
+        let entries = self.entries;
         let tables = self.tables();
         format!("name = '{name}'\nslots = {slots}\n[quota]\nentries = {entries}\n{rates}\n{tables}")
     }

@@ -65,7 +65,8 @@ impl Search<'_> {
         let mut functions = self.chain.chain().built_in().iter();
         let has_firewall = functions.any(|it| matches!(it, Function::Firewall(_)));
         if KeyKind::of(key) == Some(KeyKind::NatOut) && !has_firewall {
-            let (source, destination) = (known(key.ends().0), known(Mapping::decode(value).to));
+            let source = known(key.ends().0);
+            let destination = known(Mapping::decode(value).to);
             let directions = Some([
                 Direction { is_from_inside: true, source, destination: None },
                 Direction { is_from_inside: false, source: None, destination },
@@ -113,7 +114,8 @@ impl Search<'_> {
         let quoted = PacketBuilder::tcp(destination, source).build();
         let port_unreachable = if source.ipv4().is_some() { (3, 3) } else { (1, 4) };
         let error = PacketBuilder::icmp_error(source, port_unreachable, &quoted).build();
-        let (chain, steering) = (self.chain.chain(), self.chain.steering());
+        let chain = self.chain.chain();
+        let steering = self.chain.steering();
         let mut lookup = |slot, key: &Key| {
             let found = (self.read)(slot, key)?;
             read.extend(found.entry.map(|_| (found.shard, *key)));

@@ -50,7 +50,8 @@ impl Lost {
         if KeyKind::of(key) != Some(KeyKind::Balance) || key.protocol() != tcp::PROTOCOL {
             return false;
         }
-        let (tenant, (client, service)) = (key.tenant(), key.ends());
+        let tenant = key.tenant();
+        let (client, service) = key.ends();
         let endpoint = Choice::decode(value).to;
         let given = table.get(&source_of_client(tenant, tcp::PROTOCOL, client, endpoint));
         let sources = [None, given.map(|it| Choice::decode(&it.value).to.ip())];
@@ -167,7 +168,8 @@ async fn follow(state: &NodeState) {
 async fn end_lost(state: &NodeState, old: &Serving, now: &Serving) -> bool {
     let lost = Arc::new(old.lost_in(now));
     for (shard, table) in owned_tables(state).into_iter().filter(|_| !lost.is_empty()) {
-        let (shard, searched) = (ShardId(shard), lost.clone());
+        let shard = ShardId(shard);
+        let searched = lost.clone();
         let found = world::compute(async move { searched.entries_in(&table) });
         // An entry does not say which forward its client has called, but the old chain does.
         let is_cut = |key: &&Key| {

@@ -25,7 +25,8 @@ impl LostForwards {
             Function::Firewall(firewall) => Some(firewall.rule_epoch()),
             _ => None,
         });
-        let (old, new) = (old.chain().static_map().ok()?, new.chain().static_map().ok()?);
+        let old = old.chain().static_map().ok()?;
+        let new = new.chain().static_map().ok()?;
         let rule_epoch = rule_epoch.unwrap_or(0);
         (!old.is_empty() && old != new).then_some(Self { old, new, rule_epoch })
     }

@@ -54,7 +54,8 @@ pub(super) async fn end(
     }
     join_all(entries.into_iter().map(|(shard, keys)| end_at_owner(state, shard, keys))).await;
     if let Some(routing) = state.routing().filter(|_| !connections.is_empty()) {
-        let (connections, map) = (Vec::from_iter(connections), state.cluster.view.map());
+        let connections = Vec::from_iter(connections);
+        let map = state.cluster.view.map();
         let others = map.alive().filter(|member| member.id != state.cluster.me);
         let messages = others.flat_map(|member| {
             connections.chunks(TOLD_MAX).map(|some| {

@@ -48,11 +48,12 @@ impl Avoidance {
 
     /// Follows the verdicts. Never ends.
     pub(super) async fn follow(&self, node: &NodeState) {
-        let (mut all, mut records) = (node.served.subscribe(), node.cluster.view.follow_records());
+        let mut all = node.served.subscribe();
+        let mut records = node.cluster.view.follow_records();
         let mut logged = BTreeMap::<TenantId, Outages>::new();
         loop {
-            let (served, known) =
-                (all.borrow_and_update().clone(), records.borrow_and_update().clone());
+            let served = all.borrow_and_update().clone();
+            let known = records.borrow_and_update().clone();
             self.impose_all(node);
             let mut before = core::mem::take(&mut logged);
             for tenant in served.all().filter(|it| it.has_checks()) {

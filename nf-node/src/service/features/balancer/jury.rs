@@ -146,7 +146,8 @@ impl Jury<'_> {
 
     /// Returns the backends that have a verdict, but no check any more.
     fn obsolete(self, down: &BTreeSet<Target>) -> Vec<Target> {
-        let (state, served) = (self.state, self.state.served());
+        let state = self.state;
+        let served = self.state.served();
         // A node with older settings would remove the verdicts on backends that are new to it.
         let is_current = match self.scope {
             Scope::Default => {
@@ -166,7 +167,8 @@ impl Jury<'_> {
         if new.is_empty() {
             return None;
         }
-        let (mut change, now_s) = (RecordChange::new(), wall_ms() / 1000);
+        let mut change = RecordChange::new();
+        let now_s = wall_ms() / 1000;
         for (target, verdict) in new.iter().take(WRITES_MAX) {
             change = target.backend.judge_in(target.tenant(), change, known, *verdict, now_s);
         }
@@ -180,7 +182,8 @@ fn overturns(down: &BTreeSet<Target>, target: &Target, verdict: Option<Finding>)
 
 /// Removes the new verdicts of further tenants that have no room. Returns whether all had room.
 fn keep_fitting(down: &BTreeSet<Target>, new: &mut AllFindings) -> bool {
-    let (mut all, wanted) = (down.clone(), new.len());
+    let mut all = down.clone();
+    let wanted = new.len();
     new.retain(|target, verdict| {
         let own = || all.iter().filter(|it| it.tenant == target.tenant).count();
         let fits =

@@ -73,7 +73,8 @@ fn orders_of(page: &ServedPage, relay: &Arc<Relay>, rank: usize) -> Orders {
 
 /// Returns the members that probe: the oldest that are alive, from as many domains as possible.
 pub(super) fn probers(cluster: &Cluster) -> Vec<NodeId> {
-    let (map, preferences) = (cluster.view.map(), cluster.preferences());
+    let map = cluster.view.map();
+    let preferences = cluster.preferences();
     let mut seen = BTreeMap::new();
     let mut ranked = Vec::new();
     for member in map.hosts() {
@@ -103,7 +104,8 @@ fn start_relay<'a>(balancer: &'a Balancer, state: &NodeState) -> &'a Arc<Relay> 
 async fn give_orders(balancer: &Balancer, state: &NodeState) {
     let cluster = &state.cluster;
     let mut all = state.served.subscribe();
-    let (mut maps, mut records) = (cluster.view.follow(), cluster.view.follow_records());
+    let mut maps = cluster.view.follow();
+    let mut records = cluster.view.follow_records();
     let threads = [(); 2].map(|()| watch::Sender::new(Orders::new()));
     let mut last_rank = None;
     loop {
@@ -188,7 +190,8 @@ pub(super) async fn follow_orders(
 }
 
 async fn keep_probing(target: Target, order: Order, findings: watch::Sender<AllFindings>) {
-    let (id, Order { check, network }) = (target.backend, order);
+    let id = target.backend;
+    let Order { check, network } = order;
     let to = SocketAddr::new(id.backend.ip(), check.port.unwrap_or(id.backend.port));
     let interval_ms = u64::from(check.interval_ms);
     // A random start spreads the probes of all backends and nodes over the interval.

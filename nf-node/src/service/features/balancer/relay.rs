@@ -200,7 +200,8 @@ impl Relay {
 async fn forward_to(rank: usize, mut receiver: Receiver<Relayed>, state: &NodeState) {
     let cluster = &state.cluster;
     while let Some(first) = receiver.recv().await {
-        let (mut bytes, mut answers) = (first.1.len(), vec![first]);
+        let mut bytes = first.1.len();
+        let mut answers = vec![first];
         while bytes < MESSAGE_BYTES
             && let Ok(next) = receiver.try_recv()
         {

@@ -86,7 +86,8 @@ impl RouterSockets {
         let mut candidates = ports.clone().cycle().skip(start).take(ports.len());
         let opened = candidates.find_map(|port| {
             let id = SocketId { tenant: self.tenant, protocol, port, remote: endpoint(to) };
-            let (arrivals, local) = (self.relay.open(id)?, SocketAddr::new(source, port));
+            let arrivals = self.relay.open(id)?;
+            let local = SocketAddr::new(source, port);
             Some(Socket { relay: self.relay.clone(), id, local, arrivals })
         });
         opened.ok_or(ProbeFailure::NoSocket)
@@ -171,7 +172,8 @@ impl Connection {
 
     async fn copy(&mut self, stream: DuplexStream) -> Result<(), ProbeFailure> {
         let (mut from_probe, mut to_probe) = split(stream);
-        let (mut buffer, mut received) = ([0; 4096], 0);
+        let mut buffer = [0; 4096];
+        let mut received = 0;
         loop {
             let bytes = core::mem::take(self.tcp.received());
             received += bytes.len();

@@ -195,7 +195,8 @@ impl Keeper<'_> {
         let macs = verdicts.map(Result::ok);
         let until = if macs == [None; 2] { Time(0) } else { heard_until };
         let [inside, outside] = verdicts.map(|it| it.err().unwrap_or(DetourState::Used));
-        let (shard, owner) = (placement.shard.0, owner.map(|node| node.0));
+        let shard = placement.shard.0;
+        let owner = owner.map(|node| node.0);
         (OwnerRoute { macs, until }, ShardDetours { shard, owner, inside, outside })
     }
 
@@ -270,7 +271,8 @@ mod tests {
 
     #[test]
     fn a_detour_needs_an_address_a_sign_of_life_and_an_answered_probe() {
-        let (now, mac) = (Time::from_ms(10_000), MacAddress([6, 0, 0, 0, 0, 1]));
+        let now = Time::from_ms(10_000);
+        let mac = MacAddress([6, 0, 0, 0, 0, 1]);
         let ago = |ms: u64| Some(Time::from_ms(10_000 - ms));
         let good = Evidence { mac: Some(mac), answered: ago(0), heard_until: now.plus_ns(1) };
         for (evidence, expected) in [

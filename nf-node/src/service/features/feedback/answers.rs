@@ -67,7 +67,8 @@ pub(super) fn take_signals(
     tenants: &[String],
 ) -> SignalsPiece {
     let served = state.served();
-    let (mut piece, mut subjects) = (SignalsPiece::default(), 0);
+    let mut piece = SignalsPiece::default();
+    let mut subjects = 0;
     for name in tenants {
         if subjects >= SUBJECTS_MAX {
             break;
@@ -127,7 +128,8 @@ impl<'a> Handler<'a> {
     async fn add(&self, order: &Order) -> Result<FeedbackAnswer, Failure> {
         let new = self.feedback()?.decisions_of(order, self.now_s);
         let new = new.map_err(FeedbackRefusal::Invalid)?;
-        let (mut book, stored) = (Book::open(&self.state.cluster.view.records()), self.stored());
+        let mut book = Book::open(&self.state.cluster.view.records());
+        let stored = self.stored();
         for decision in &new {
             book.put(&self.tenant.name, decision, &stored, self.now_s).map_err(|full| {
                 self.own.decisions_without_room.fetch_add(1, Relaxed);
@@ -136,7 +138,8 @@ impl<'a> Handler<'a> {
         }
         self.write(&book).await?;
         for decision in &new {
-            let (tenant, Decision { by, reason, .. }) = (&*self.tenant.name, decision);
+            let tenant = &*self.tenant.name;
+            let Decision { by, reason, .. } = decision;
             tracing::info!(tenant, by, reason, "new decision: {decision}");
         }
         Ok(self.listing(new))

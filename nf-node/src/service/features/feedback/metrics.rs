@@ -32,7 +32,8 @@ families! {
 }
 
 pub(super) fn add_to(scrape: &mut Scrape, own: &FeedbackLoop, state: &NodeState) {
-    let (records, now_s) = (state.cluster.view.records(), wall_ms() / 1000);
+    let records = state.cluster.view.records();
+    let now_s = wall_ms() / 1000;
     let mut is_used = false;
     for ServedTenant { name, chain, .. } in state.served().all() {
         let Some(feedback) = Feedback::of(chain.chain()) else { continue };

@@ -52,7 +52,8 @@ struct Job {
 
 /// Never ends.
 pub(super) async fn run(own: &FeedbackLoop, state: &NodeState) {
-    let (mut owner, mut absent_ticks) = (Owner::default(), 0);
+    let mut owner = Owner::default();
+    let mut absent_ticks = 0;
     loop {
         super::tick().await;
         if state.cluster.owns_system_shard() {
@@ -90,7 +91,8 @@ impl Owner {
 
     async fn round(&mut self, own: &FeedbackLoop, state: &NodeState, due: Vec<ServedTenant>) {
         let names: Vec<_> = due.iter().map(|it| it.name.to_string()).collect();
-        let (now, map) = (boot_now(), state.cluster.view.map());
+        let now = boot_now();
+        let map = state.cluster.view.map();
         let asked: Vec<_> =
             map.alive().map(|member| signals_of(own, state, member.id, &names)).collect();
         let mut gathered = BTreeMap::<String, Signals>::new();
@@ -104,7 +106,8 @@ impl Owner {
             tenant,
         };
         let mut jobs: Vec<_> = due.into_iter().map(job).collect();
-        let (records, now_s) = (state.cluster.view.records(), wall_ms() / 1000);
+        let records = state.cluster.view.records();
+        let now_s = wall_ms() / 1000;
         let computed = world::compute(async move {
             jobs.iter_mut().for_each(|job| job.decide(&records, now, now_s));
             let (book, refused) = enter(&mut jobs, &records, now_s);
@@ -126,7 +129,8 @@ impl Owner {
     /// Removes expired decisions, and those of tenants that lack feedback for the second time.
     /// The first time, this node may only lag behind their settings.
     fn sweep(&mut self, records: &Records, with_feedback: &BTreeSet<Arc<str>>) -> Book {
-        let (mut book, now_s) = (Book::open(records), wall_ms() / 1000);
+        let mut book = Book::open(records);
+        let now_s = wall_ms() / 1000;
         let suspects = core::mem::take(&mut self.orphans);
         for tenant in book.tenants() {
             let is_orphan = !with_feedback.contains(&*tenant);
@@ -150,7 +154,8 @@ impl Job {
         let last = self.memory.last_round.replace(now);
         let interval_ms = u64::from(settings.interval_s) * 1000;
         let span_ms = last.map_or(interval_ms, |last| now.since_ns(last) / 1_000_000);
-        let (signals, decisions) = (&self.signals, &book::read(records, &self.tenant.name));
+        let signals = &self.signals;
+        let decisions = &book::read(records, &self.tenant.name);
         let round = Round { settings, services, signals, span_ms, decisions, now_s };
         self.steps = self.memory.policy.decide(round);
     }
@@ -178,7 +183,8 @@ impl Job {
 
 /// Enters the steps in a book. Those without room leave their jobs, and their number is returned.
 fn enter(jobs: &mut [Job], records: &Records, now_s: u64) -> (Book, u64) {
-    let (mut book, mut refused) = (Book::open(records), 0);
+    let mut book = Book::open(records);
+    let mut refused = 0;
     for Job { tenant, steps, .. } in jobs.iter_mut().filter(|job| !job.steps.is_empty()) {
         let stored = book::read(records, &tenant.name);
         let before = steps.len();
@@ -215,7 +221,8 @@ async fn signals_of(
     node: NodeId,
     names: &[String],
 ) -> Vec<(String, Signals)> {
-    let (mut all, mut rest) = (Vec::new(), names);
+    let mut all = Vec::new();
+    let mut rest = names;
     while !rest.is_empty() {
         let tenants = rest[..rest.len().min(TENANTS_MAX)].to_vec();
         let piece = if node == state.cluster.me {

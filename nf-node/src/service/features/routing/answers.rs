@@ -94,7 +94,8 @@ fn vrf_of(state: &NodeState, id: TenantId) -> Option<Vrf> {
 }
 
 fn standing(state: &NodeState, routing: &Routing) -> Standing {
-    let (layout, map) = (routing.layout(), state.cluster.view.map());
+    let layout = routing.layout();
+    let map = state.cluster.view.map();
     let is_connected = |node: &_| state.cluster.store().is_some_and(|it| it.is_connected(*node));
     Standing {
         is_announcing: routing
@@ -249,7 +250,8 @@ fn bfd_of(layout: &Layout, station: Station) -> Option<String> {
 }
 
 fn neighbour(router: &Vrf, known: &KnownNeighbour) -> NeighbourRow {
-    let (layout, Station { attachment, address }) = (router.layout(), known.station);
+    let layout = router.layout();
+    let Station { attachment, address } = known.station;
     let gateway = layout.gateway(known.station);
     NeighbourRow {
         attachment: layout.name_of(attachment).to_owned(),
@@ -281,7 +283,8 @@ fn peer(layout: &Layout, peer: &PeerReport) -> PeerRow {
 
 /// Returns the state of BGP, if the node has peers.
 pub(crate) fn bgp(routing: &Routing) -> Option<BgpState> {
-    let (status, layout) = (routing.bgp()?, routing.layout());
+    let status = routing.bgp()?;
+    let layout = routing.layout();
     Some(BgpState {
         asn: status.asn,
         router_id: status.router_id?,

@@ -63,7 +63,8 @@ async fn is_refused(address: SocketAddr) -> bool {
 
 /// Returns the standings of the members that answer.
 async fn ask_members(state: &NodeState) -> Standings {
-    let (map, me) = (state.cluster.view.map(), state.cluster.me);
+    let map = state.cluster.view.map();
+    let me = state.cluster.me;
     let others = map.members.iter().filter(|it| it.id != me && it.state.is_live());
     let ask = async |node| {
         let answer =
@@ -98,8 +99,10 @@ pub(crate) async fn run(state: &NodeState, store: &Store) {
     let mut connections = store.connection_changes();
     let mut ticks = interval(ASK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut known, mut lacked) = (Standings::new(), BTreeSet::new());
-    let (mut questions, mut reports) = (FuturesUnordered::new(), FuturesUnordered::new());
+    let mut known = Standings::new();
+    let mut lacked = BTreeSet::new();
+    let mut questions = FuturesUnordered::new();
+    let mut reports = FuturesUnordered::new();
     loop {
         tokio::select! {
             _ = ticks.tick() => {

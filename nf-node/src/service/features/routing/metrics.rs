@@ -40,7 +40,8 @@ families! {
 
 pub(super) fn add_to(scrape: &mut Scrape, state: &NodeState) {
     let Some(routing) = state.routing() else { return };
-    let (layout, topology) = (routing.layout(), state.served().default.chain.topology());
+    let layout = routing.layout();
+    let topology = state.served().default.chain.topology();
     for it in layout.attachments() {
         let is_up = !layout.board.link(it.link).is_down && topology.side_of(&it.zone).is_some();
         scrape.add(Family::AttachmentUp, &[&it.name, &it.zone], is_up.into());
@@ -52,8 +53,8 @@ pub(super) fn add_to(scrape: &mut Scrape, state: &NodeState) {
         scrape.add(Family::AddressConflicts, &[], layout.board.conflict_count());
     }
     for gateway in layout.gateways.iter().filter(|it| it.has_bfd) {
-        let (name, address) =
-            (layout.name_of(gateway.station.attachment), gateway.station.address.ip());
+        let name = layout.name_of(gateway.station.attachment);
+        let address = gateway.station.address.ip();
         let is_up = gateway.status.bfd() == BfdStanding::Up;
         scrape.add(Family::BfdUp, &[&name, &address], is_up.into());
         scrape.add(Family::BfdFailures, &[&name, &address], gateway.status.bfd_failures());

@@ -121,7 +121,9 @@ impl FreePlaces {
 
 /// Returns the inverse modulo a prime, by Fermat's little theorem.
 const fn inverse(number: u64, prime: u64) -> u64 {
-    let (mut result, mut square, mut exponent) = (1, number, prime - 2);
+    let mut result = 1;
+    let mut square = number;
+    let mut exponent = prime - 2;
     while exponent > 0 {
         if exponent % 2 == 1 {
             result = result * square % prime;

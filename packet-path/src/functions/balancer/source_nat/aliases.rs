@@ -88,7 +88,8 @@ pub(super) fn replace(
 /// If the drawn port is in use, the transaction fails, and the next pass draws another.
 fn take(call: &mut Call<'_>, flow: ClientFlow, old: Option<&Entry>, timeouts: &Timeouts) -> Halt {
     let Some(alias) = draw(call, flow) else { return DropReason::PortsExhausted.into() };
-    let (own, aliased) = (key(flow), ClientFlow { client: alias, ..flow });
+    let own = key(flow);
+    let aliased = ClientFlow { client: alias, ..flow };
     let holder = holder_key(aliased);
     let (of_client, of_backend) = Phase::at_first(segment(call.packet()));
     call.commit(call.slot(), |changes| {

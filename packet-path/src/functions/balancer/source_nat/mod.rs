@@ -70,7 +70,8 @@ fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
         let taken = shares.then(|| setup.earlier_reason(&BACKEND_TAKEN, &label)).flatten();
         services.insert((protocol, end), Sources { addresses, given, exhausted, taken });
     }
-    let (timeouts, level) = (setup.chain().timeouts, setup.built().level());
+    let timeouts = setup.chain().timeouts;
+    let level = setup.built().level();
     setup.wrap_all(SourceNat { services, seed: section.seed, timeouts, level });
     Ok(())
 }
@@ -275,7 +276,8 @@ impl SourceNat {
     fn follow_abort(&self, call: &mut Call<'_>, choice: Key) -> Result<(), Halt> {
         let aborted = call.peek(call.slot(), &choice)?.filter(|it| is_aborted(&it.value));
         let Some(aborted) = aborted else { return Ok(()) };
-        let (client, backend) = (choice.ends().0, Choice::decode(&aborted.value).to);
+        let client = choice.ends().0;
+        let backend = Choice::decode(&aborted.value).to;
         let key = state_key::source_of_client(call.tenant(), choice.protocol(), client, backend);
         let open = call.peek(call.slot(), &key)?.filter(|it| !is_aborted(&it.value));
         let Some(open) = open else { return Ok(()) };

@@ -60,7 +60,8 @@ impl History {
         let mut lowered = 0;
         for (number, opinions) in self.opinions().into_iter().enumerate() {
             let subject = Subject::Backend(self.backends[number]);
-            let (decision, is_ordered) = (round.own_on(subject), round.is_ordered(subject));
+            let decision = round.own_on(subject);
+            let is_ordered = round.is_ordered(subject);
             lowered += usize::from(decision.is_some() || is_ordered);
             cases.extend((!is_ordered).then_some(Case { number, subject, decision, opinions }));
         }

@@ -191,7 +191,8 @@ impl Case<'_> {
             *conduct = Conduct { usual: conduct.usual, ..Conduct::default() };
             return None;
         };
-        let (limit, opened) = (f64::from(flows_per_s), self.opened);
+        let limit = f64::from(flows_per_s);
+        let opened = self.opened;
         // Any host can forge the excess. Only the client itself can use up the limit.
         let presses = opened > limit * SURGE_FACTOR && self.proven >= limit / 2.0;
         conduct.bad_rounds = if presses { conduct.bad_rounds + 1 } else { 0 };

@@ -106,7 +106,8 @@ impl Opinion {
             true => format!("{:.0} %", 100.0 * (1.0 - quality)),
             false => format!("{:.0} ms", Times::time_us(quality.recip().ln()) / 1000.0),
         };
-        let (own, median) = (figure(self.own.quality), figure(self.median.quality));
+        let own = figure(self.own.quality);
+        let median = figure(self.median.quality);
         let finding = match self.measure {
             Measure::Unanswered => format!("{own} of new flows get no answer"),
             Measure::Resets => format!("it resets {own} of its connections"),

@@ -10,7 +10,9 @@ pub(super) fn spelled(text: &str) -> Cow<'_, str> {
         return text.into();
     }
     let mut spelled = String::with_capacity(text.len());
-    let (mut option, mut keyword, mut is_escaped) = (0, None, false);
+    let mut option = 0;
+    let mut keyword = None;
+    let mut is_escaped = false;
     for (at, symbol) in text.char_indices() {
         // Writing to a string cannot fail.
         let _ = match (raw_byte(symbol), keyword) {

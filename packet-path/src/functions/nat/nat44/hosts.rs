@@ -69,7 +69,8 @@ impl Inside for Ipv4Inside {
 /// Hairpins need an external source in every zone, and a static mapping also holds without `nat`.
 #[inline(never)]
 fn way_out_of_zone(nat: &Nat44, zones: &Zones, tuple: &FlowTuple) -> Way {
-    let (from, to) = (&tuple.source.address, &tuple.destination.address);
+    let from = &tuple.source.address;
+    let to = &tuple.destination.address;
     match nat.way_out(tuple) {
         way if nat.is_own(tuple.protocol, &tuple.destination) => way,
         _ if zones.lateral_side(from, to).is_some() => Way::Pass,

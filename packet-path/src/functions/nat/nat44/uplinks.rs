@@ -34,7 +34,8 @@ impl RowUplinks {
             found.fold(0, |all, (_, place)| all | 1_u64 << place)
         };
         let of_uplink = |it: &Uplink| rows_with(&|own| it.sources.iter().any(|at| at.holds(own)));
-        let (rows_of, open) = (uplinks.iter().map(of_uplink).collect(), rows_with(&|_| true));
+        let rows_of = uplinks.iter().map(of_uplink).collect();
+        let open = rows_with(&|_| true);
         (open.count_ones() > 1).then(|| Self { uplinks: uplinks.clone(), rows_of, open })
     }
 

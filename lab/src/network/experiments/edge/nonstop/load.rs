@@ -37,12 +37,15 @@ pub(super) fn with_changes<T>(
 ) -> Result<T, LabError> {
     let has_ended = AtomicBool::new(false);
     let send = || {
-        let (began, mut dice) = (Instant::now(), Dice::new(seed));
+        let began = Instant::now();
+        let mut dice = Dice::new(seed);
         for turn in (0u32..).take_while(|_| !has_ended.load(Ordering::Relaxed)) {
             sleep_until(began + Duration::from_secs(1) * turn / UPDATES_PER_S);
-            let (at, number) = (turn as usize % feeders.len(), dice.below(CHANGING.into()) as u32);
+            let at = turn as usize % feeders.len();
+            let number = dice.below(CHANGING.into()) as u32;
             let label = Some(dice.below(1_000) as u32);
-            let (key, label) = change(feeders, at, number, number % IPV6_EVERY == 0, label);
+            let (key, label) =
+                change(feeders, at, number, number.is_multiple_of(IPV6_EVERY), label);
             let withdraws = dice.below(2) == 0 && feeders[at].announced().contains_key(&key);
             // The community makes each announcement a change for the router.
             feeders[at].send(&[(key, label.filter(|_| !withdraws))], turn as u16)?;
@@ -62,21 +65,25 @@ pub(super) fn beside<T>(
     work: impl FnOnce() -> Result<T, LabError>,
 ) -> Result<T, LabError> {
     std::thread::scope(|scope| {
-        let (sender, result) = (scope.spawn(send), work());
+        let sender = scope.spawn(send);
+        let result = work();
         sender.join().expect("a feeder does not panic").and(result)
     })
 }
 
 /// Announces a table with the labels of a version, or withdraws it. Each feeder has an equal part.
 pub(super) fn table(feeders: &[Feeder], size: u32, version: Option<u32>) -> Result<(), LabError> {
-    let (began, count) = (Instant::now(), feeders.len() as u32);
+    let began = Instant::now();
+    let count = feeders.len() as u32;
     let updates = size.div_ceil(GROUP);
     for update in 0..updates {
         sleep_until(began + LOAD_TIME * update / updates);
-        let (at, group) = ((update % count) as usize, update / count);
+        let at = (update % count) as usize;
+        let group = update / count;
         let one = |place: u32| {
-            let (number, label) = (CHANGING + group * GROUP + place, version.map(|it| it + place));
-            change(feeders, at, number, group % IPV6_EVERY == 0, label)
+            let number = CHANGING + group * GROUP + place;
+            let label = version.map(|it| it + place);
+            change(feeders, at, number, group.is_multiple_of(IPV6_EVERY), label)
         };
         feeders[at].send(&Vec::from_iter((0..GROUP).map(one)), group as u16)?;
     }

@@ -64,7 +64,8 @@ fn ordinary_sessions() -> String {
 pub(crate) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
     eprintln!("nodes and routers start ...");
     let provider = Provider::start(lab, ordinary_sessions())?;
-    let (edge, mut daemons) = (&provider.edge, Vec::new());
+    let edge = &provider.edge;
+    let mut daemons = Vec::new();
     lab.add_host(FEEDERS)?;
     for router in &ROUTERS {
         match router.site() {
@@ -99,8 +100,10 @@ struct Trial<'a> {
 
 impl Trial<'_> {
     fn run(&mut self, options: &Options) -> Result<LabReport, LabError> {
-        let (plan, feeders) = (&options.edge, self.feeders);
-        let (kills, prefixes) = (plan.kills.unwrap_or(KILLS), plan.prefixes.unwrap_or(PREFIXES));
+        let plan = &options.edge;
+        let feeders = self.feeders;
+        let kills = plan.kills.unwrap_or(KILLS);
+        let prefixes = plan.prefixes.unwrap_or(PREFIXES);
         self.until_up()?;
         let at_start = self.resets()?;
         eprintln!("replication ...");
@@ -153,7 +156,8 @@ impl Trial<'_> {
         let read =
             || counters.iter().map(LinkCounter::received_bytes).collect::<Result<Vec<_>, _>>();
         let rates = || {
-            let (before, began) = (read()?, Instant::now());
+            let before = read()?;
+            let began = Instant::now();
             std::thread::sleep(time);
             let rate = |(now, before)| (now - before) as f64 / began.elapsed().as_secs_f64();
             Ok(read()?.into_iter().zip(before).map(rate).collect::<Vec<f64>>())
@@ -163,7 +167,8 @@ impl Trial<'_> {
             let count = |it: &Value| it["peer"]["counts"]["updates-received"].as_u64();
             Ok::<u64, LabError>(items(&answer["sessions"]).iter().filter_map(count).sum())
         };
-        let (idle_bytes_per_s, before) = (rates()?, updates()?);
+        let idle_bytes_per_s = rates()?;
+        let before = updates()?;
         let busy_bytes_per_s = load::with_changes(self.feeders, 1, rates)?;
         let updates_per_s = updates()?.saturating_sub(before) as f64 / time.as_secs_f64();
         Ok(Replication { idle_bytes_per_s, busy_bytes_per_s, updates_per_s })
@@ -171,9 +176,11 @@ impl Trial<'_> {
 
     /// Kills and pauses the speaker in turn. Returns how often a table was under way.
     fn harm(&mut self, kills: u32, prefixes: u32) -> Result<u32, LabError> {
-        let (feeders, mut loads) = (self.feeders, 0);
+        let feeders = self.feeders;
+        let mut loads = 0;
         for turn in 0..kills {
-            let (speaker, is_kill) = (self.provider.speaker(None)?, turn % 2 == 0);
+            let speaker = self.provider.speaker(None)?;
+            let is_kill = turn % 2 == 0;
             let mut harm = || match is_kill {
                 true => self.provider.kill(speaker),
                 false => self.provider.pause(speaker),
@@ -223,7 +230,8 @@ impl Trial<'_> {
     fn lose_majority(&mut self) -> Result<Fallback, LabError> {
         eprintln!("the majority is paused ...");
         let withdrawals = || self.feeders.iter().map(|it| it.heard().withdrawals);
-        let (before, resets) = (Vec::from_iter(withdrawals()), self.resets()?);
+        let before = Vec::from_iter(withdrawals());
+        let resets = self.resets()?;
         let speaker = self.provider.speaker(None)?;
         let mut paused = self.provider.hosts.clone();
         paused.sort_by_key(|host| *host != speaker);

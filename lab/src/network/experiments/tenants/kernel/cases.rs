@@ -71,7 +71,8 @@ impl Run<'_> {
         let ledger = Ledger::read(&self.bed)?;
         self.network.hosts.iter().try_for_each(|host| {
             let name = host.site.name;
-            let (metered, arrived) = (ledger.named(name), self.network.arrived(host)?);
+            let metered = ledger.named(name);
+            let arrived = self.network.arrived(host)?;
             if metered[..4] == arrived && !arrived.contains(&0) {
                 return Ok(());
             }
@@ -88,7 +89,8 @@ impl Run<'_> {
 
     fn remove(&mut self) -> Result<(), LabError> {
         self.enter_kernel()?;
-        let (flow, mut download) = (self.datagrams.remove(REMOVED), self.downloads.remove(REMOVED));
+        let flow = self.datagrams.remove(REMOVED);
+        let mut download = self.downloads.remove(REMOVED);
         let host = &self.network.hosts[REMOVED];
         let mut before = [0; 4];
         without_loss(&self.datagrams, &mut self.downloads, || {

@@ -93,7 +93,8 @@ impl Download {
 
     /// Passes so many further bytes.
     pub(super) fn pass(&mut self, bytes: usize) -> Result<(), LabError> {
-        let (began, end) = (Instant::now(), self.sent + bytes);
+        let began = Instant::now();
+        let end = self.sent + bytes;
         while self.received < end {
             if began.elapsed() > TIMEOUT {
                 return Err(late(format!("the download of {} does not go on", self.site.name)));
