@@ -26,7 +26,8 @@ impl Cluster {
             return;
         }
         if let Some(play) = &mut self.play {
-            play.begin_talk(matches!(self.phase, Phase::Healthy(_)));
+            let has_kernel_path = self.simulation.common.has_kernel_path();
+            play.begin_talk(matches!(self.phase, Phase::Healthy(_)), has_kernel_path);
             self.schedule_scripted(self.simulation.now);
         } else {
             let turn = self.flows.begin();
@@ -73,6 +74,20 @@ impl Cluster {
         Some(Member { cluster: maps.cluster(), node })
     }
 
+    /// Returns the index of the host that gets most packets of a flow.
+    fn steady_host(&self, sent: &SentPacket, open: &[(HostId, Interface)]) -> Option<usize> {
+        match &self.play {
+            // A switch in front of routers spreads flows without knowing their owners.
+            Some(play) if self.routed().is_some() => {
+                play.talk_of(sent.tag).checked_rem(open.len()).filter(|_| !self.is_calm())
+            }
+            _ => {
+                let owner = self.owner_for(sent)?;
+                open.iter().position(|(_, it)| it.member == owner)
+            }
+        }
+    }
+
     /// Chooses a host that accepts packets, if there is one.
     fn choose_host(&mut self, sent: &SentPacket) -> Option<(HostId, Interface)> {
         let now = self.simulation.now;
@@ -80,8 +95,7 @@ impl Cluster {
         let mut open: Vec<_> = hosts.filter_map(|it| Some((it.id, it.interface(now)?))).collect();
         // A kernel path forwards only the flows of its own node's shards.
         if self.simulation.common.has_kernel_path() && self.dice.below(ASTRAY_ONE_OF) > 0 {
-            let owner = self.owner_for(sent);
-            if let Some(at) = open.iter().position(|(_, it)| Some(it.member) == owner) {
+            if let Some(at) = self.steady_host(sent, &open) {
                 return Some(open.swap_remove(at));
             }
         }

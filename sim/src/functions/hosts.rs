@@ -85,6 +85,8 @@ pub(super) struct Hosts {
     pub(super) dice: Dice,
     /// Whether the cluster has recovered from its last fault.
     pub(super) is_healthy: bool,
+    /// Whether the nodes have a kernel path, which only long talks reach.
+    pub(super) has_kernel_path: bool,
     /// The alerts of all nodes. It is empty before [`Script::finish`].
     pub(super) alerts: Vec<WrittenAlert>,
     /// The reports of a calm cluster on both tenants. It is empty before [`Script::finish`].
@@ -173,6 +175,7 @@ impl Play {
         let hosts = Hosts {
             dice,
             is_healthy: false,
+            has_kernel_path: false,
             alerts,
             reports,
             tenant,
@@ -212,7 +215,8 @@ impl Play {
         self.script.change_records(&mut self.hosts, known)
     }
 
-    pub(crate) fn begin_talk(&mut self, is_healthy: bool) {
+    pub(crate) fn begin_talk(&mut self, is_healthy: bool, has_kernel_path: bool) {
+        self.hosts.has_kernel_path = has_kernel_path;
         self.hosts.is_healthy = is_healthy;
         self.script.begin(&mut self.hosts, self.talks);
         self.talks += 1;
@@ -237,6 +241,11 @@ impl Play {
         if let Some(fate) = fate_of(end) {
             self.judge(self.verdict(at, tag, document, fate));
         }
+    }
+
+    /// Returns the number of a packet's talk.
+    pub(crate) fn talk_of(&self, tag: u64) -> usize {
+        self.hosts.packets[(tag - SCRIPTED.start) as usize].step.talk
     }
 
     /// Returns the tenant that must decide on a packet.

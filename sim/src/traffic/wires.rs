@@ -128,10 +128,10 @@ impl Wire {
         let vlan = remove_tag(&mut frame);
         let wires = |tenant| Attachment::ALL.map(|attachment| Self { tenant, attachment });
         let wire = Tenant::BOTH.into_iter().flat_map(wires).find(|it| {
-            it.side() == side
-                && it.vlan().map(u16::from) == vlan
-                // A reset may return to the Ethernet source of its packet.
- && (frame.starts_with(&it.gateway_mac()) || frame.starts_with(&SOURCE_MAC.0))
+            // A reset may return to the Ethernet source of its packet.
+            let is_for_it =
+                frame.starts_with(&it.gateway_mac()) || frame.starts_with(&SOURCE_MAC.0);
+            it.side() == side && it.vlan().map(u16::from) == vlan && is_for_it
         });
         (wire, frame)
     }

@@ -292,11 +292,15 @@ impl Script for Together {
         }
         let lone = Tenant::BOTH.get(hosts.dice.below(4) as usize).filter(|_| !self.is_calm);
         let first = [(); 2].map(|()| hosts.dice.word() as u32);
+        let is_long = hosts.has_kernel_path && hosts.dice.below(2) == 0;
         for tenant in Tenant::BOTH.into_iter().filter(|it| lone.is_none_or(|lone| lone == it)) {
             let case = self.cases[tenant as usize][number % count];
             let ends = case.ends(number);
             let trespasses = lone.is_some() && case.route.fits_both() && self.draw.has("firewall");
-            let turns = talk::turns(case.conversation, &self.draw, trespasses);
+            let mut turns = talk::turns(case.conversation, &self.draw, trespasses);
+            if is_long {
+                talk::lengthen(case.conversation, &mut turns);
+            }
             self.lone_clients.extend(lone.map(|_| (ends.client, tenant)));
             self.start(
                 hosts,

@@ -18,6 +18,8 @@ const FORGED_DISTANCE: u32 = 1 << 30;
 const HOPS_LEFT: u8 = 63;
 /// The port from which a server sends the data of FTP or TFTP.
 const DATA_PORT: u16 = 5000;
+/// What a long talk has more than a usual one.
+const FURTHER_EXCHANGES: usize = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
@@ -122,6 +124,16 @@ pub(super) fn turns(conversation: Conversation, draw: &Draw, trespasses: bool) -
             [[first, OPEN[1], OPEN[2]].as_slice(), &EXCHANGE].concat()
         }
     }
+}
+
+/// Adds so many exchanges to a stream or to datagrams that the kernel path takes their flow.
+pub(super) fn lengthen(conversation: Conversation, turns: &mut Vec<Turn>) {
+    let (at, exchange) = match conversation {
+        Conversation::Stream => (OPEN.len(), EXCHANGE),
+        Conversation::Datagrams => (0, DATAGRAMS),
+        _ => return,
+    };
+    turns.splice(at..at, exchange.repeat(FURTHER_EXCHANGES));
 }
 
 /// One end of a talk, as that host sees it.
