@@ -7,7 +7,7 @@ use nearstate_sim::{
 };
 
 /// A seed that gives the nodes a kernel path.
-const KERNEL_SEED: u64 = 1;
+const KERNEL_SEED: u64 = 41;
 
 /// Options with one second of faults.
 fn brief() -> Options {
