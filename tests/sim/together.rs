@@ -6,7 +6,7 @@ use nearstate_sim::{
     simulate_function_as_tenant, simulate_together,
 };
 
-/// A seed that gives the nodes a kernel path.
+/// A seed that gives the nodes a kernel path, and a chain without functions that watch each packet.
 const KERNEL_SEED: u64 = 41;
 
 /// Options with one second of faults.
