@@ -94,10 +94,11 @@ impl Cluster {
         let hosts = self.simulation.hosts.iter();
         let mut open: Vec<_> = hosts.filter_map(|it| Some((it.id, it.interface(now)?))).collect();
         // A kernel path forwards only the flows of its own node's shards.
-        if self.simulation.common.has_kernel_path() && self.dice.below(ASTRAY_ONE_OF) > 0 {
-            if let Some(at) = self.steady_host(sent, &open) {
-                return Some(open.swap_remove(at));
-            }
+        if self.simulation.common.has_kernel_path()
+            && self.dice.below(ASTRAY_ONE_OF) > 0
+            && let Some(at) = self.steady_host(sent, &open)
+        {
+            return Some(open.swap_remove(at));
         }
         if self.is_calm() {
             open.truncate(1);

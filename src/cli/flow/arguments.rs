@@ -2,9 +2,12 @@
 
 use clap::{Args, ValueEnum};
 use nearstate_control::{ClusterClient, NamedFlow, TenantLookupError};
+use nearstate_nf_node::config::tenant::{DEFAULT_TENANT, Tenant, addresses_in, covers};
+use nearstate_nf_node::packet::prefix::Prefix;
 use nearstate_placement::Side;
 use nearstate_store::TenantId;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// A flow, or one of its endpoints.
 #[derive(Clone, Debug, Args)]
@@ -31,6 +34,21 @@ impl FlowArgs {
         client: &ClusterClient,
     ) -> Result<NamedFlow, TenantLookupError> {
         Ok(self.of(client.within_name_or_id(self.tenant.as_deref()).await?.1))
+    }
+
+    /// Returns the tenant whose NAT or service has an endpoint's address, if none was named.
+    pub(super) async fn omitted_tenant(&self, client: &ClusterClient) -> Option<Arc<str>> {
+        if self.tenant.is_some() {
+            return None;
+        }
+        let ends = [Some(self.one), self.other].map(|end| Some(Prefix::alone(end?.ip())));
+        let has_end = |tenant: &Tenant| {
+            let own = addresses_in(&tenant.file.chain);
+            ends.iter().flatten().any(|end| covers(&own, end))
+        };
+        let mut tenants = client.roster().await.ok()?.tenants.into_iter();
+        let found = tenants.find(|(name, it)| &**name != DEFAULT_TENANT && has_end(it));
+        found.map(|(name, _)| name)
     }
 
     /// Returns the flow in the files of a stopped node, which are read without the tenants' names.

@@ -40,6 +40,11 @@ pub(in crate::cli) async fn run(args: &ExplainArgs) -> CommandResult {
     } else {
         print_report(&report);
     }
+    if !report.found.is_owned()
+        && let Some(name) = args.flow.omitted_tenant(&client).await
+    {
+        eprintln!("an address belongs to the tenant {name}: add `--tenant {name}` for its flow");
+    }
     Ok(success_if_complete(&client, report.found.is_owned()).await)
 }
 

@@ -72,6 +72,9 @@ fn pools_subscribers_and_explained_drops_are_those_of_their_tenant() {
     // The nodes' own routes do not have this address inside.
     let said = node.json(&format!("explain udp {blocked} {SERVER} --tenant t2")).1.to_string();
     assert!(said.contains("from the inside") && !said.contains("same-side"), "{said}");
+    let hint = |words: &str| node.run(&format!("explain udp {SERVER} 203.0.113.2:9{words}")).stderr;
+    assert!(String::from_utf8_lossy(&hint("")).contains("add `--tenant t2`"));
+    assert!(hint(" --tenant t2").is_empty());
 }
 
 /// The file of a tenant with a service of two backends, of which the second has this weight.
