@@ -36,7 +36,7 @@ impl FlowArgs {
         Ok(self.of(client.within_name_or_id(self.tenant.as_deref()).await?.1))
     }
 
-    /// Returns the tenant whose NAT or service has an endpoint's address, if none was named.
+    /// Returns the tenant that has an endpoint's address for a NAT or a service, if none was named.
     pub(super) async fn omitted_tenant(&self, client: &ClusterClient) -> Option<Arc<str>> {
         if self.tenant.is_some() {
             return None;
