@@ -112,6 +112,20 @@ pub(crate) fn choose_row<'a>(
     take: &Take,
 ) -> Option<(u8, u32)> {
     let held = rows.clone().map(|row| row.open_blocks(take)).sum();
+    // The other rows can offer only a new address, and they count all their free blocks for that.
+    let own = rows.clone().filter(|row| row.pool.is_some_and(|pool| pool.has_holder(take.holder)));
+    let best = best_offer(own, slot, take, held).filter(|(offer, _)| *offer >= Offer::PairedBlock);
+    let (_, row) = best.or_else(|| best_offer(rows, slot, take, held))?;
+    Some((row.at, held - row.open_blocks(take)))
+}
+
+/// Returns the first row with the best offer for a holder that has `held` open blocks.
+fn best_offer<'a>(
+    rows: impl Iterator<Item = Row<'a>>,
+    slot: SlotId,
+    take: &Take,
+    held: u32,
+) -> Option<(Offer, Row<'a>)> {
     let mut best: Option<(Offer, Row<'_>)> = None;
     for row in rows {
         let offer = row.offer(slot, take, held);
@@ -122,7 +136,7 @@ pub(crate) fn choose_row<'a>(
             break;
         }
     }
-    best.map(|(_, row)| (row.at, held - row.open_blocks(take)))
+    best
 }
 
 #[cfg(test)]
@@ -170,7 +184,10 @@ mod tests {
             let take = Take { pool, protocol: 17, holder, like_port, dice: 0, wish };
             let rows = (0..).zip(&self.0);
             let rows = rows.map(|(at, (spec, pool))| Row { at, spec, pool: Some(pool) });
-            let (at, elsewhere) = choose_row(rows, SLOT, &take).unwrap();
+            let (at, elsewhere) = choose_row(rows.clone(), SLOT, &take).unwrap();
+            // Replicas of earlier releases ask all rows, and must choose the same one.
+            let held = rows.clone().map(|row| row.open_blocks(&take)).sum();
+            assert_eq!(at, best_offer(rows, SLOT, &take, held).unwrap().1.at);
             let (spec, pool) = &mut self.0[usize::from(at)];
             pool.take_beside(spec, &take, elsewhere, 0, u64::from(like_port) * 7_777_777)
         }

@@ -261,6 +261,11 @@ impl SlotPool {
         self.holder_of.keys().filter(|block| self.gives(spec, **block)).count() as u32
     }
 
+    /// Whether a holder has any block here.
+    pub(super) fn has_holder(&self, holder: [u8; 16]) -> bool {
+        !self.holders.get(Holder::from_be_bytes(holder)).is_empty()
+    }
+
     /// Number of a holder's blocks that still give out ports.
     pub(crate) fn open_blocks(&self, spec: &PoolSpec, holder: [u8; 16]) -> u32 {
         let own_blocks = self.holders.get(Holder::from_be_bytes(holder));
