@@ -37,6 +37,12 @@ pub trait Stages {
         None
     }
 
+    /// Does the same for changes. No pipe calls it, but release 0.3.0 lets programs implement it.
+    #[doc(hidden)]
+    fn steered_mut(&mut self) -> Option<&mut SteeredChain> {
+        None
+    }
+
     /// Returns the tenant of the packets.
     fn tenant(&self) -> TenantId;
 
@@ -179,6 +185,10 @@ impl Stages for SteeredChain {
     }
 
     fn steered(&self) -> Option<&SteeredChain> {
+        Some(self)
+    }
+
+    fn steered_mut(&mut self) -> Option<&mut SteeredChain> {
         Some(self)
     }
 
