@@ -80,3 +80,10 @@ fn the_kernel_path_forwards_packets_of_tenants_and_counts_their_usage() {
     assert_eq!(outcome.violations, []);
     assert!(outcome.kernel_packets > 0, "none of {} packets", outcome.packets);
 }
+
+/// An owner is paused for 2 s, runs for 0.9 s, and returns with its files from before the pause.
+#[test]
+#[ignore = "long: .ci/long seeds"]
+fn followers_notice_the_old_files_of_their_owner() {
+    assert_eq!(simulate_together(42, &Options::default()).unwrap().violations, []);
+}

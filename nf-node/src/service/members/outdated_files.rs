@@ -39,8 +39,11 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
 const PROBATION_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a node that returns waits for a result before it continues its start.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause between two reports of a node that takes part.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause between two reports of a leader to its followers. A leader knows what each follower has
+/// acknowledged, but only these reports tell what the leader has.
+const REPORT_INTERVAL: Duration = Duration::from_millis(200);
+/// One of so many reports goes to all members, and the node then saves its own records.
+const FULL_REPORT_ONE_OF: u64 = 5;
 /// Pause between two checks whether the others own every shard.
 const OWNER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -238,11 +241,19 @@ impl Witnesses {
     pub(crate) async fn report_files(&self, control: &Control) -> NodeId {
         let Control { me, store, view } = control;
         let mut told = BTreeMap::new();
+        let mut rounds = 0_u64;
         loop {
             let map = view.map();
-            self.save_news(&map);
+            let is_full = rounds.is_multiple_of(FULL_REPORT_ONE_OF);
+            rounds += 1;
+            if is_full {
+                self.save_news(&map);
+            }
             let said = self.state_in_files(store, u64::min);
-            let others = peers(&map, *me).filter(|node| told.get(node) != Some(&said));
+            let followers = followers(store);
+            let others = peers(&map, *me)
+                .filter(|node| is_full || followers.contains(node))
+                .filter(|node| told.get(node) != Some(&said));
             let mut asked = ask(store, others, &said);
             while let Some((node, answer)) = asked.next().await {
                 let Some(Answer { known, .. }) = answer else { continue };
@@ -270,6 +281,12 @@ impl Witnesses {
 fn peers(map: &Map, me: NodeId) -> impl Iterator<Item = NodeId> {
     let others = map.members.iter().filter(move |it| it.id != me && it.state.is_live());
     others.map(|member| member.id)
+}
+
+/// Returns the voters of the shards that this node leads.
+fn followers(store: &Store) -> Vec<NodeId> {
+    let led = statuses(store).filter(|status| status.role == Role::Leader);
+    led.flat_map(|status| status.voters).collect()
 }
 
 type Asked<'a> = FuturesUnordered<futures::future::BoxFuture<'a, (NodeId, Option<Answer>)>>;
