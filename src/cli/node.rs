@@ -278,6 +278,9 @@ fn notify_manager(status: String, states: Vec<NotifyState<'static>>) {
 fn abort_on_panic(log: Output) {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
+        if panic.payload_as_str().is_some_and(is_end_of_runtime) {
+            return;
+        }
         if nearstate_api::is_api_thread() {
             return tracing::error!("a task of the API has failed, and the node goes on: {panic}");
         }
@@ -289,6 +292,11 @@ fn abort_on_panic(log: Output) {
         report(panic);
         std::process::abort();
     }));
+}
+
+/// Whether a panic only says that a background computation has used a timer while the node ends.
+fn is_end_of_runtime(message: &str) -> bool {
+    message.ends_with("context was found, but it is being shutdown.")
 }
 
 /// Starts the log. Standard output belongs to the launcher. `usual` is the default filter.
@@ -319,8 +327,10 @@ async fn stdin_closed() {
 
 #[cfg(test)]
 mod tests {
+    use super::is_end_of_runtime;
     use std::os::unix::process::ExitStatusExt;
     use std::process::Command;
+    use std::time::Duration;
 
     /// Environment variable that tells the test's child process to panic.
     const CHILD: &str = "NEARSTATE_TEST_PANICS";
@@ -347,5 +357,16 @@ mod tests {
         const SIGABRT: i32 = 6;
         assert_eq!(output.status.signal(), Some(SIGABRT), "{output:?}");
         assert!(String::from_utf8_lossy(&output.stderr).contains("a fault of ours"), "{output:?}");
+    }
+
+    #[test]
+    fn a_timer_after_the_end_of_the_runtime_is_no_failure_of_the_node() {
+        let runtime = nearstate_store::server::driver::runtime().unwrap();
+        let handle = runtime.handle().clone();
+        drop(runtime);
+        let pause = move || handle.block_on(async { tokio::time::sleep(Duration::ZERO).await });
+        let panic = std::thread::spawn(pause).join().unwrap_err();
+        assert!(is_end_of_runtime(panic.downcast_ref::<String>().unwrap()));
+        assert!(!is_end_of_runtime("index out of bounds"));
     }
 }
