@@ -14,6 +14,7 @@ use crate::traffic::wires::{Tenant, WireOutcome};
 use futures::FutureExt as _;
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::service::store_half::StoreHalf;
+use nearstate_nf_node::verdict::DropReason;
 use nearstate_store::NodeId;
 use std::sync::{Arc, OnceLock};
 
@@ -228,6 +229,23 @@ impl Cluster {
         self.judge_routed(ends);
     }
 
+    /// Whether a node has dropped a packet for an address that only later settings have. It has
+    /// just started or is cut off, and the host repeats the packet.
+    fn may_lack_address(&mut self, tenant: Tenant, version: u64, outcome: &WireOutcome) -> bool {
+        if !matches!(outcome, WireOutcome::Dropped { class: DropReason::SameSide, .. }) {
+            return false;
+        }
+        self.note_tenant_files();
+        let common = &self.simulation.common;
+        let is_later = |known: &u64| *known > version;
+        match tenant {
+            Tenant::Default => {
+                common.settings_log.documents(common.maps.cluster()).keys().any(is_later)
+            }
+            Tenant::Other => self.tenants.files.keys().any(is_later),
+        }
+    }
+
     /// Gives the ends of packets at nodes with routers to the script.
     pub(super) fn judge_routed(&mut self, ends: Vec<RoutedEnd>) {
         for RoutedEnd { at, tag, versions, outcome } in ends {
@@ -236,6 +254,7 @@ impl Cluster {
                 // A starting node takes packets before it has its tenants. Hosts repeat them.
                 (_, None) if matches!(outcome, WireOutcome::Dropped { .. }) => continue,
                 (_, None) => 0,
+                (_, Some(version)) if self.may_lack_address(tenant, version, &outcome) => continue,
                 (Tenant::Default, Some(version)) => self.document_of(version),
                 (Tenant::Other, Some(version)) => self.file_of(version),
             };
