@@ -104,9 +104,17 @@ fn gateway_with(block: &str) -> NodeConfig {
 
 #[test]
 fn the_examples_of_the_manual_fit_into_the_example_of_a_gateway() {
-    for block in ["ftp.md", "rules.md", "zones.md", "load-balancer.md", "nat-and-balancer.md"]
-        .into_iter()
-        .flat_map(toml_blocks)
+    for block in [
+        "ftp.md",
+        "rules.md",
+        "zones.md",
+        "load-balancer.md",
+        "nat-and-balancer.md",
+        "server-nat.md",
+        "short-connections.md",
+    ]
+    .into_iter()
+    .flat_map(toml_blocks)
     {
         let checked = nearstate_nf_node::service::check(&gateway_with(&block));
         checked.unwrap_or_else(|error| panic!("{error}: {block}"));

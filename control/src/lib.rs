@@ -110,7 +110,9 @@ pub use live::routing::{
 };
 pub use live::routing_tables::{RoutingLine, RoutingTable};
 pub use live::top::{TopReport, TopWatch};
-pub use nat::holders::{HolderQuery, HolderQueryError, HolderReport, HolderVerdict, NatHolder};
+pub use nat::holders::{
+    HolderQuery, HolderQueryError, HolderReport, HolderVerdict, NatHolder, RemoteEnd,
+};
 pub use nat::mappings::{MappingList, MappingPages, NatMapping};
 pub use nat::pools::{BlockUse, ClosingAddress, PoolUse, PoolsReport, PortsByProtocol};
 pub use nat::subscribers::{Subscriber, SubscriberList};

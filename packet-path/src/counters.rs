@@ -159,6 +159,14 @@ events! {
     Policed = "policed", Counter;
     /// Packets of BGP and BFD dropped because too many of their table waited for the edge.
     SessionQueueFull = "session_queue_full", Counter;
+    /// TCP segments that changed the phase of their connection, and left without a commit.
+    DeferredSegments = "deferred_segments", Counter;
+    /// Transactions that stored such changes later. No packet waited for them.
+    DeferredCommits = "deferred_commits", Counter;
+    /// TCP segments that found the queue of deferred changes full, and so waited for a commit.
+    DeferralsRefused = "deferrals_refused", Counter;
+    /// Deferred changes that the store did not take in time. Their entries keep the long lifetime.
+    DeferralsLost = "deferrals_lost", Counter;
 }
 
 /// A way of access, as reports name it.

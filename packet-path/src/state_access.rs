@@ -121,7 +121,15 @@ pub trait StateAccess {
         self.read(now, request, wanted, into)
     }
 
-    /// Does the same for an entry that was read by a [`Completion::Read`].
+    /// Whether a read would wait for the owner, and would probably find nothing. A node without a
+    /// replica expects that only for a SYN.
+    #[doc(hidden)]
+    #[inline(always)]
+    fn probably_lacks(&self, _now: Time, _slot: SlotId, _key: &Key, _is_syn: bool) -> bool {
+        false
+    }
+
+    /// Marks an entry as [`StateAccess::read_seen`] does, if it was read by a [`Completion::Read`].
     fn saw(&mut self, _seen: (Time, Tally), _slot: SlotId, _key: &Key) {}
 
     /// Returns the position of an entry that was read with this stamp. `None` if the caller must

@@ -93,9 +93,15 @@ impl TestCluster {
         let client = self.starts;
         let settings =
             PipeSettings { client, parked_max: PARKED_MAX, seed: client, shortcuts: 1024 };
-        let (answers, waiting, loads) = Default::default();
-        let link =
-            Link { store: self.store.clone(), is_far: node == FAR_NODE, answers, waiting, loads };
+        let (answers, waiting, loads, has_current_replica) = Default::default();
+        let link = Link {
+            store: self.store.clone(),
+            is_far: node == FAR_NODE,
+            has_current_replica,
+            answers,
+            waiting,
+            loads,
+        };
         Pipe::new(self.chain.clone(), link, settings)
     }
 
@@ -127,9 +133,33 @@ impl TestCluster {
         self.store.borrow_mut().store_tallies(self.now);
         let end = self.now.plus_ms(span_ms);
         while self.now < end {
-            self.now = end.min(self.now.plus_ms(1_000));
+            let due = self.pipes.iter().filter_map(Pipe::next_deadline).fold(end, Time::min);
+            self.begin_due(due.clamp(self.now, self.now.plus_ms(1_000)));
+            let mut fates = self.fates(0);
+            for pipe in &mut self.pipes {
+                while pipe.on_completions(self.now, &mut fates) > 0 {}
+            }
             self.store.borrow_mut().poll(self.now);
         }
+    }
+
+    /// Sets the time, and lets the pipes send what is due then. The store does not answer yet.
+    #[inline]
+    pub(crate) fn begin_due(&mut self, now: Time) {
+        self.now = now;
+        let mut fates = self.fates(0);
+        self.pipes.iter_mut().for_each(|pipe| pipe.on_deadline(now, &mut fates));
+    }
+
+    fn fates(&self, frames: usize) -> Fates {
+        let tail_payload = self.tail_payload.clone();
+        Fates { now: self.now, tail: self.tail, tail_payload, all: vec![None; frames] }
+    }
+
+    /// Lets the far node assume what a replica would lack: a current one, or an empty one.
+    #[cfg(test)]
+    pub(crate) fn give_far_node_a_replica(&mut self, is_current: bool) {
+        self.pipes[FAR_NODE].access_mut().has_current_replica = Some(is_current);
     }
 
     /// Makes each further frame the head of a long frame with this tail.
@@ -157,12 +187,7 @@ impl TestCluster {
     /// If a frame is too long, or a function uses a key with two slots.
     #[inline]
     pub fn send_all(&mut self, frames: &[(usize, Side, impl AsRef<[u8]>)]) -> Vec<Fate> {
-        let mut fates = Fates {
-            now: self.now,
-            tail: self.tail,
-            tail_payload: self.tail_payload.clone(),
-            all: vec![None; frames.len()],
-        };
+        let mut fates = self.fates(frames.len());
         for (node, pipe) in self.pipes.iter_mut().enumerate() {
             let own = (0..).zip(frames).filter(|(_, (to, ..))| to % Self::NODES == node);
             let mut own = own.map(|(tag, (_, side, bytes))| {
@@ -176,7 +201,9 @@ impl TestCluster {
                 pipe.on_burst(self.now, &mut burst, &mut fates);
             }
         }
-        while let Some(deadline) = self.pipes.iter().filter_map(Pipe::next_deadline).min() {
+        while self.pipes.iter().any(|pipe| pipe.parked() > 0)
+            && let Some(deadline) = self.pipes.iter().filter_map(Pipe::next_deadline).min()
+        {
             let answered = self.pipes.iter_mut().map(|it| it.on_completions(self.now, &mut fates));
             if answered.sum::<usize>() == 0 {
                 self.now = self.now.max(deadline);
@@ -296,6 +323,8 @@ impl Output for Fates {
 struct Link {
     store: Rc<RefCell<Baseline>>,
     is_far: bool,
+    /// `None` without a replica.
+    has_current_replica: Option<bool>,
     answers: VecDeque<Completion>,
     waiting: VecDeque<(Token, Transaction, Option<LargeEdit>)>,
     loads: VecDeque<(Token, LargeRequest)>,
@@ -347,6 +376,11 @@ impl StateAccess for Link {
 
     fn saw(&mut self, seen: (Time, Tally), slot: SlotId, key: &Key) {
         self.store.borrow_mut().saw(seen, slot, key);
+    }
+
+    fn probably_lacks(&self, _: Time, _: SlotId, key: &Key, _: bool) -> bool {
+        let is_absent = || self.store.borrow().machine().reader().get(key).is_none();
+        self.has_current_replica.is_some_and(|is_current| !is_current || is_absent())
     }
 
     fn spot(&self, key: &Key, stamp: u64) -> Option<Spot> {

@@ -5,7 +5,9 @@
 
 #include <linux/types.h>
 
-enum affinity { FIVE_TUPLE, INSIDE_HOST, OUTSIDE_ENDPOINT };
+/* CONNECTION is INSIDE_HOST for a NAT with a mapping for each connection. */
+enum affinity { FIVE_TUPLE, INSIDE_HOST, OUTSIDE_ENDPOINT, CONNECTION };
+#define SLOTS_OF_REMOTE 64
 enum side { INSIDE, OUTSIDE };
 
 /* An address as four little-endian words, and a port. IPv4 addresses are IPv4-mapped. */
@@ -41,6 +43,8 @@ enum rule {
 	DIVIDED,
 	/* The five-tuple decides. */
 	BY_FLOW,
+	/* The connection decides. Its inside port is `number` above the external one. */
+	SHIFTED,
 };
 
 /* Ports of an external IPv4 address, and the rule for their slots: see src/steerer/ranges.rs. */
@@ -168,8 +172,19 @@ static inline int has_ports(__u32 protocol)
 /* Whether the slot of a packet depends on the range of its destination. */
 static inline int needs_range(const struct steering *steering, const struct tuple *tuple)
 {
-	return steering->affinity == INSIDE_HOST && steering->side == OUTSIDE &&
-	       has_ports(tuple->protocol) && is_mapped(&tuple->destination);
+	return (steering->affinity == INSIDE_HOST || steering->affinity == CONNECTION) &&
+	       steering->side == OUTSIDE && has_ports(tuple->protocol) &&
+	       is_mapped(&tuple->destination);
+}
+
+static inline __u32 slot_of_connection(const struct steering *steering, const struct tuple *tuple,
+				       __u32 shift)
+{
+	int from_inside = steering->side == INSIDE;
+	__u32 port = from_inside ? tuple->source.port : tuple->destination.port + shift;
+	__u32 first = slot_of_host(steering, from_inside ? &tuple->destination : &tuple->source);
+
+	return (first + (port >> 1) % SLOTS_OF_REMOTE) & (steering->slots - 1);
 }
 
 /* `range` contains the destination. It is null if there is none, or none is needed. */
@@ -183,6 +198,9 @@ static inline __u32 slot_of(const struct steering *steering, const struct tuple 
 		return slot_of_flow(steering, tuple);
 	if (steering->affinity == OUTSIDE_ENDPOINT || !has_ports(tuple->protocol))
 		return slot_of_outer_end(steering, tuple);
+	if (steering->affinity == CONNECTION && is_mapped(&tuple->destination) &&
+	    (!range || range->rule == SHIFTED))
+		return slot_of_connection(steering, tuple, range ? range->number : 0);
 	if (!range)
 		return slot_of_host(steering, from_inside ? &tuple->source : &tuple->destination);
 	if (range->rule == ONE_SLOT)

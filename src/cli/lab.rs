@@ -36,6 +36,7 @@ bgp), a client fails (judges), a NAT differs from its configuration (filtering),
 (throughput, speed), routes or a lease are lost (routes, edge-routes), the loop misses an aim \
 (feedback), a session is reset, routes differ or a move loses a packet (nonstop), or a download \
 fails, a label is wrong or a packet crosses (edge). edge-speed fails if no packet gets through. \
+connections fails if a request does, or if connections wait for more than one commit. \
 soak fails if a row of its table does. idle and hold have no cases. tenants always checks its cases.
 
 Only the systems `cluster` and `baseline` count, because the others run for comparison. If \
@@ -124,12 +125,12 @@ struct RunArgs {
     /// The guest that `lab/edge-guest build` has made [default: target/edge-guest]
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     guest: Option<PathBuf>,
-    /// Number of rounds in which the systems of `speed`, or the ways, take turns; for `bgp` the
-    /// number of kills and of stops [default: 3; for `tenants` 7]
+    /// Number of rounds in which the systems of `speed` and `connections`, or the ways, take turns;
+    /// for `bgp` the number of kills and of stops [default: 3; for `tenants` 7]
     #[arg(long, value_name = "N")]
     rounds: Option<u32>,
-    /// Duration of each measurement of `speed`, `edge-speed` and `tenants`, from 0.1 to 60
-    /// [default: 1]
+    /// Duration of each measurement of `speed`, `connections`, `edge-speed` and `tenants`, from 0.1
+    /// to 60 [default: 1]
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     seconds: Option<Duration>,
     /// Number of tenants in the experiment `tenants`, from 2 to 1900 [default: 500]

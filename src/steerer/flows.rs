@@ -61,7 +61,9 @@ impl Wiring {
         let _ = writeln!(text, "table=1,priority=0,actions={to_any}");
         self.write_balancer(owners, &to_any, &mut text);
         if self.chain.steering.affinity() == Affinity::InsideHost {
-            self.write_hosts(owners, &mut text);
+            if self.chain.steering.connections_of().is_none() {
+                self.write_hosts(owners, &mut text);
+            }
             for range in ranges::of(&self.chain, self.side) {
                 self.write_range(&range, owners, &mut text);
             }

@@ -61,6 +61,7 @@ fn steering_words(rules: &Rules, side: Side) -> [u32; 9] {
     let steering = &rules.chain.steering;
     let affinity = match steering.affinity() {
         Affinity::FiveTuple => 0,
+        Affinity::InsideHost if steering.connections_of().is_some() => 3,
         Affinity::InsideHost => 1,
         Affinity::OutsideEndpoint => 2,
     };
@@ -75,6 +76,7 @@ fn range_words(range: &Range) -> [u16; 8] {
         Rule::OneSlot(slot) => [0, slot.0, 0],
         Rule::Divided { place, addresses } => [1, place, addresses],
         Rule::ByFlow => [2, 0, 0],
+        Rule::Shifted(by) => [3, by, 0],
     };
     let address = range.address.to_bits();
     let [low, high] = [address as u16, (address >> 16) as u16];

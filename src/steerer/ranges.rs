@@ -34,6 +34,8 @@ pub(super) enum Rule {
     Divided { place: u16, addresses: u16 },
     /// The five-tuple decides, because a later fragment shows no port.
     ByFlow,
+    /// The connection decides. Its inside port is so far above the external one.
+    Shifted(u16),
 }
 
 /// Consecutive ports of an external address.
@@ -51,7 +53,7 @@ impl Range {
     pub(super) fn parts(&self, slots: u32) -> Vec<(RangeInclusive<u16>, SlotId)> {
         match self.rule {
             Rule::OneSlot(slot) => vec![(self.ports.clone(), slot)],
-            Rule::ByFlow => Vec::new(),
+            Rule::ByFlow | Rule::Shifted(_) => Vec::new(),
             Rule::Divided { place, addresses } => {
                 let blocks = |addresses: u16| u64::from(addresses) * u64::from(BLOCKS_PER_ADDRESS);
                 let part = |(port, block): (u16, u64)| {
@@ -72,16 +74,20 @@ pub(super) fn of(chain: &ChainSteering, side: Side) -> Vec<Range> {
     }
     let mut ranges = Vec::new();
     let mut mapped = BTreeSet::new();
+    let connections_of = chain.steering.connections_of();
     for range in chain.steering.static_map().ranges() {
         let mapping = range.first;
         let address = mapping.external;
         let protocol = mapping.port.map(|(protocol, ..)| protocol);
         mapped.extend(protocol.is_none().then_some(address));
         let ports = range.external_ports();
-        let rule = Rule::OneSlot(slot_of_host(chain, mapping.inside));
+        let rule = match connections_of.is_some() && mapping.inside.is_ipv4() {
+            true => Rule::Shifted(mapping.port.map_or(0, |(_, from, to)| to.wrapping_sub(from))),
+            false => Rule::OneSlot(slot_of_host(chain, mapping.inside)),
+        };
         ranges.push(Range { protocol, address, ports, rule });
     }
-    for pool in chain.steering.pools() {
+    for pool in chain.steering.pools().iter().filter(|pool| Some(pool.nat()) != connections_of) {
         for (place, &address) in (0..).zip(pool.addresses()) {
             if pool.holds(address) && !mapped.contains(&address) {
                 let range = |(ports, rule)| Range { protocol: None, address, ports, rule };

@@ -131,10 +131,15 @@ fn the_program_agrees_with_the_nodes_on_every_kind_of_steering() {
         assert_eq!(program.slot_of(&numbers.frame()), None, "it has no rules yet");
         let nat = Affinity::InsideHost;
         let balancer = Affinity::OutsideEndpoint;
-        let affinities = [nat, Affinity::FiveTuple, balancer, nat, nat, nat, balancer, nat];
+        let affinities =
+            [nat, Affinity::FiveTuple, balancer, nat, nat, nat, balancer, nat, nat, nat];
         for (round, affinity) in affinities.into_iter().enumerate() {
             let mut chain = chain(affinity, &mut numbers);
-            if (3..7).contains(&round) {
+            if round >= 8 {
+                // In the second of these rounds, all pools belong to a NAT64.
+                chain.steering = chain.steering.with_connections_of(Some(PoolId(round as u8 - 8)));
+            }
+            if (3..7).contains(&round) || round == 8 {
                 chain = with_balancer(chain, &numbers);
             }
             let rules = Rules { chain: chain.clone(), gateway: None, version: None };

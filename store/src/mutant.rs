@@ -128,6 +128,22 @@ pub enum AnyMutant {
     KernelLineWithoutTenant,
     /// 54: the verdict on a backend lacks the tenant.
     VerdictWithoutTenant,
+    /// 55: a young entry has the short lifetime.
+    YoungIsShortLived,
+    /// 56: any pipe defers the end of a handshake, not only the one that has committed the SYN.
+    AnyPipeDefersHandshake,
+    /// 57: the pipe of a SYN still defers the end of the handshake while it shortens the lifetime.
+    OpenerDefersAfterSettling,
+    /// 58: deferred FINs close the next connection on the same ports.
+    FinsIgnoreTag,
+    /// 59: a new SYN on an open entry commits nothing.
+    SynKeepsTag,
+    /// 60: a stray SYN returns an open entry to its handshake.
+    SynRestartsOpenEntry,
+    /// 61: the answer to a SYN establishes its connection.
+    AnswerEstablishes,
+    /// 62: a follower drops a packet because its replica lacks an entry.
+    DropsOnAssumedAbsence,
 }
 
 #[cfg(debug_assertions)]

@@ -44,6 +44,7 @@ const OPERATORS: Needs = Needs(false, Load::Of(Profile::Registers), Aim::Operato
 const UPGRADES: Needs = Needs(false, Load::Of(Profile::Packets), Aim::Upgrades);
 const RESTORED: Needs = Needs(true, Load::Of(Profile::Registers), Aim::Operators);
 const SIGNATURES: Needs = Needs(false, Load::Function("ips"), Aim::Anything);
+const CONNECTIONS: Needs = Needs(false, Load::Function("connections"), Aim::Anything);
 const EDGE: Needs = Needs(false, Load::Edge, Aim::Anything);
 const TOGETHER: Needs = Needs(false, Load::Together, Aim::Anything);
 const TROUBLED: Load = Load::AtFollowers(Profile::Registers, Followers::Troubled);
@@ -60,11 +61,11 @@ const HOLDING_PIPES: Needs =
 const MUTANTS: &[(u8, AnyMutant, Needs, u64)] = &[
     (1, Early(Mutant::AnswersBeforeQuorum), REGISTERS, 1),
     (2, Early(Mutant::AnswersBeforeSync), DISKS, 1),
-    (3, Early(Mutant::VotesBeforeSync), VOTES, 8),
+    (3, Early(Mutant::VotesBeforeSync), VOTES, 1),
     (4, Early(Mutant::CommitsWithoutQuorum), REGISTERS, 3),
-    (5, Early(Mutant::LeaseFromAnswer), DISTANCE, 81),
+    (5, Early(Mutant::LeaseFromAnswer), DISTANCE, 5),
     (6, Early(Mutant::LeaseBeforeRead), REGISTERS, 2),
-    (7, Early(Mutant::NoMargin), LEASES, 25),
+    (7, Early(Mutant::NoMargin), LEASES, 7),
     (8, Early(Mutant::NoSlotCheck), REGISTERS, 25),
     (9, Early(Mutant::EndlessGrant), REGISTERS, 2),
     (10, Early(Mutant::WipedNodeVotes), REGISTERS, 66),
@@ -77,7 +78,7 @@ const MUTANTS: &[(u8, AnyMutant, Needs, u64)] = &[
     (17, Early(Mutant::ResetCuts), PACKETS, 2),
     (18, Early(Mutant::AdoptsStrangers), PACKETS, 1),
     (19, Early(Mutant::Rehashes), PACKETS, 2),
-    (20, Early(Mutant::MovesEntriesOnly), MOVES, 2),
+    (20, Early(Mutant::MovesEntriesOnly), MOVES, 24),
     (21, Early(Mutant::SwallowsSyncError), VOTES, 2),
     (22, Early(Mutant::TakesAnyName), NAMES, 6),
     (23, Early(Mutant::SilenceIsNothing), OPERATORS, 8),
@@ -85,8 +86,8 @@ const MUTANTS: &[(u8, AnyMutant, Needs, u64)] = &[
     (25, Early(Mutant::NeverForgets), OPERATORS, 9),
     (26, Early(Mutant::TrustsOldFiles), RESTORED, 72),
     (27, Early(Mutant::VisitorsVote), OPERATORS, 5),
-    (28, Early(Mutant::KeepsOldSettings), PACKETS, 10),
-    (29, Early(Mutant::RaisesUnasked), UPGRADES, 16),
+    (28, Early(Mutant::KeepsOldSettings), PACKETS, 4),
+    (29, Early(Mutant::RaisesUnasked), UPGRADES, 6),
     (30, Early(Mutant::RenumbersAddresses), PACKETS, 3),
     (31, Early(Mutant::SharesClient), PACKETS, 1),
     (33, AnyMutant::KernelSkipsLease, PACKETS, 2),
@@ -96,18 +97,26 @@ const MUTANTS: &[(u8, AnyMutant, Needs, u64)] = &[
     (37, AnyMutant::NoClamp, HOLDERS, 1),
     (38, AnyMutant::NoGate, HOLDERS, 1),
     (39, AnyMutant::NoFloor, HOLDERS, 3),
-    (40, AnyMutant::GateEndsWithRole, HOLDERS, 3),
+    (40, AnyMutant::GateEndsWithRole, HOLDERS, 35),
     (41, AnyMutant::MarksAfterAnswer, HOLDERS, 1),
     (42, AnyMutant::WriteIgnoresMarks, HOLDERS, 1),
-    (43, AnyMutant::RestartForgotten, HOLDERS, 3),
+    (43, AnyMutant::RestartForgotten, HOLDERS, 8),
     (44, AnyMutant::MissesAnswered, HOLDING_PIPES, 1),
     (45, AnyMutant::MovesNotGated, MOVING_HOLDERS, 1),
-    (46, AnyMutant::GateWithoutMargin, DRIFTING_HOLDERS, 13),
+    (46, AnyMutant::GateWithoutMargin, DRIFTING_HOLDERS, 3),
     (47, AnyMutant::ReplicaLeaseFromAnswer, HOLDERS, 2),
     (48, AnyMutant::HoldersSendNoNotes, CALM_HOLDERS, 1),
     (49, AnyMutant::CacheWithoutTenant, TOGETHER, 15),
-    (51, AnyMutant::AcknowledgesBeforeCommit, EDGE, 2),
+    (51, AnyMutant::AcknowledgesBeforeCommit, EDGE, 3),
     (52, AnyMutant::GivesLabelTwice, EDGE, 1),
+    (55, AnyMutant::YoungIsShortLived, CONNECTIONS, 2),
+    (56, AnyMutant::AnyPipeDefersHandshake, CONNECTIONS, 1),
+    (57, AnyMutant::OpenerDefersAfterSettling, CONNECTIONS, 1),
+    (58, AnyMutant::FinsIgnoreTag, CONNECTIONS, 1),
+    (59, AnyMutant::SynKeepsTag, CONNECTIONS, 1),
+    (60, AnyMutant::SynRestartsOpenEntry, CONNECTIONS, 1),
+    (61, AnyMutant::AnswerEstablishes, CONNECTIONS, 1),
+    (62, AnyMutant::DropsOnAssumedAbsence, HOLDING_PIPES, 3),
 ];
 /// Seeds within which each has to be found once the one above finds it no more, unless
 /// `NEARSTATE_MUTANT_SEEDS` says otherwise. About one seed in a hundred finds the rarest bug.

@@ -133,6 +133,14 @@ fn speed_refuses_what_it_cannot_measure() {
 
 #[test]
 #[ignore = "long: .ci/long programs"]
+fn no_short_connection_fails_at_any_gateway_or_through_a_kill() {
+    let Some(lab) = Lab::up("lab-short", "") else { return };
+    let found = lab.finds("connections", &["--rounds", "1", "--seconds", "0.3", "--check"]);
+    assert!(!found["kills"].as_array().unwrap().is_empty(), "{found}");
+}
+
+#[test]
+#[ignore = "long: .ci/long programs"]
 fn speed_compares_each_system_with_nftables_on_the_same_route() {
     let Some(lab) = Lab::up("lab-speed", "") else { return };
     let found = lab.finds("speed", &["--rounds", "1", "--seconds", "0.3", "--check"]);

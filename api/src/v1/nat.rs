@@ -108,7 +108,7 @@ struct HolderParameters {
     margin_s: Option<u16>,
     /// Only this protocol: a name or a number.
     protocol: Option<String>,
-    /// The remote host, for a protocol without ports.
+    /// The remote host of a protocol without ports, or `ADDRESS[:PORT]` of a connection.
     remote: Option<String>,
     /// Name only subscribers of this tenant. The token of a tenant always gets only those.
     tenant: Option<String>,
@@ -131,7 +131,7 @@ async fn find_holder(
     let margin = Duration::from_secs(asked.margin_s.unwrap_or(0).into());
     let remote = parse_optional("remote", asked.remote.as_deref())?;
     let query = HolderQuery::new(&asked.endpoint, &asked.at, margin)
-        .and_then(|query| query.narrowed(asked.protocol.as_deref(), remote))
+        .and_then(|query| query.narrowed_to(asked.protocol.as_deref(), remote))
         .map_err(|error| Problem::new(ProblemKind::Refused, error))?;
     let search = api.client().nat_holder(&query, name.as_deref());
     let report = match own.map(|tenant| tenant.record.added_s.saturating_mul(1000)) {

@@ -185,12 +185,37 @@ impl Query<'_> {
             || outside.any(|key| self.selection.holds(&HeldEntry { key, ..flow }))
     }
 
-    /// Returns the inside endpoint of a mapping that is selected by its external address.
-    fn behind(&self, held: &HeldEntry) -> Option<(u8, Endpoint)> {
+    /// Returns the flows of a mapping that is selected by its external address.
+    fn behind(&self, held: &HeldEntry) -> Option<MappedFlows> {
         let FlowSelection::Host { address, .. } = self.selection else { return None };
         let is_mapping = KeyKind::of(&held.key) == Some(KeyKind::NatOut);
-        (is_mapping && Mapping::decode(&held.value).to.ip() == *address)
-            .then(|| (held.key.protocol(), held.key.ends().0))
+        (is_mapping && Mapping::decode(&held.value).to.ip() == *address).then(|| MappedFlows {
+            protocol: held.key.protocol(),
+            inside: held.key.ends().0,
+            remote: state_key::remote_of(&held.key),
+        })
+    }
+}
+
+/// The flows that use one mapping.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct MappedFlows {
+    protocol: u8,
+    inside: Endpoint,
+    /// The only remote end, if the mapping has one.
+    remote: Option<Endpoint>,
+}
+
+impl MappedFlows {
+    /// Returns all that may contain the flow of an entry.
+    fn around(flow: &HeldEntry) -> impl Iterator<Item = Self> {
+        let protocol = without_ip_version(flow.key.protocol());
+        let orders =
+            ends_of(flow).into_iter().flat_map(|[one, other]| [[one, other], [other, one]]);
+        orders.flat_map(move |[inside, remote]| {
+            let remotes = [None, Some(remote), Some(Endpoint { port: 0, ..remote })];
+            remotes.map(|remote| Self { protocol, inside, remote })
+        })
     }
 }
 
@@ -328,10 +353,9 @@ impl ClusterClient {
         if !behind.is_empty() {
             // The flows of a mapping know only its inside endpoint.
             let select = |held: &HeldEntry| {
-                let flow = flow_of(held);
-                let protocol = without_ip_version(flow.key.protocol());
-                let mut ends = ends_of(&flow).into_iter().flatten();
-                if !query.holds(held) && ends.any(|end| behind.contains(&(protocol, end))) {
+                if !query.holds(held)
+                    && MappedFlows::around(&flow_of(held)).any(|it| behind.contains(&it))
+                {
                     keys.push(held.key);
                 }
             };
@@ -405,6 +429,8 @@ impl FlowSelection {
     fn holds(&self, held: &HeldEntry) -> bool {
         let held = &flow_of(held);
         let key = &held.key;
+        let is_mapping = KeyKind::of(key) == Some(KeyKind::NatOut);
+        let remote = state_key::remote_of(key).filter(|_| is_mapping);
         match self {
             // A backend has other entries, with which these end.
             _ if key.kind() == state_key::SOURCE_PORT && !self.names(key.ends().0) => false,
@@ -412,7 +438,9 @@ impl FlowSelection {
             Self::Refused(rules) => rules.refuse(held),
             Self::Host { address, tenant } => {
                 key.tenant() == *tenant
-                    && ends_of(held).is_some_and(|ends| ends.iter().any(|it| it.ip() == *address))
+                    && ends_of(held).is_some_and(|ends| {
+                        ends.iter().chain(&remote).any(|it| it.ip() == *address)
+                    })
             }
             Self::Flow(flow) => {
                 let Some([first, second]) = ends_of(held) else { return false };
@@ -420,7 +448,10 @@ impl FlowSelection {
                 let has_all_ports =
                     KeyKind::of(key) == Some(KeyKind::NatFilter) && second.port == 0;
                 let has = |end: Endpoint| {
-                    end == first || end == second || has_all_ports && end.address == second.address
+                    remote.is_some() && state_key::with_remote(*key, end) == *key
+                        || end == first
+                        || end == second
+                        || has_all_ports && end.address == second.address
                 };
                 key.tenant() == flow.tenant
                     && without_ip_version(key.protocol()) == without_ip_version(flow.protocol)
@@ -464,6 +495,22 @@ mod tests {
     const HOST: Endpoint = Endpoint::v4([10, 0, 0, 1], 4000);
     const WEB: Endpoint = Endpoint::v4([192, 0, 2, 1], 80);
     const EXTERNAL: Endpoint = Endpoint::v4([198, 19, 0, 1], 1024);
+
+    #[test]
+    fn the_mapping_of_a_connection_ends_with_its_flow_and_no_other() {
+        let tenant = TenantId(0);
+        let key = state_key::with_remote(state_key::nat_out(tenant, 6, HOST), WEB);
+        let mapping = held(key, EXTERNAL);
+        assert!(FlowSelection::Host { address: WEB.ip(), tenant }.holds(&mapping));
+        for (destination, is_own) in [(WEB, true), (Endpoint { port: 81, ..WEB }, false)] {
+            let named = NamedFlow::new(6, socket_address(HOST), Some(socket_address(destination)));
+            assert_eq!(FlowSelection::Flow(named).holds(&mapping), is_own);
+            let tuple = FlowTuple { protocol: 6, source: HOST, destination };
+            let flow = held(state_key::firewall(tenant, &tuple), EXTERNAL);
+            let behind = MappedFlows { protocol: 6, inside: HOST, remote: Some(WEB) };
+            assert_eq!(MappedFlows::around(&flow).any(|it| it == behind), is_own);
+        }
+    }
 
     #[test]
     fn a_flow_ends_alone_and_an_endpoint_with_all_its_entries() {

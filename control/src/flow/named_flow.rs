@@ -112,6 +112,12 @@ impl NamedFlow {
         state_key::nat_in(self.tenant, without_ip_version(self.protocol), end)
     }
 
+    /// Returns the key of a mapping, and those that it has if it serves only one connection.
+    fn of_both_nats(&self, key: Key) -> impl Iterator<Item = Key> + use<> {
+        let remotes = self.endpoints().filter(move |end| *end != key.ends().0);
+        [key].into_iter().chain(remotes.map(move |remote| state_key::with_remote(key, remote)))
+    }
+
     /// ICMP over IPv6 is ICMPv6, whichever name the operator used.
     const fn protocol_in_packets(&self) -> u8 {
         match without_ip_version(self.protocol) {
@@ -137,6 +143,8 @@ impl NamedFlow {
         let protocol = self.protocol_in_packets();
         keys.push(state_key::firewall(tenant, &FlowTuple { protocol, source, destination }));
         for (client, server) in [(source, destination), (destination, source)] {
+            let mappings = [self.inside_key(client), self.external_key(client)];
+            keys.extend(mappings.map(|key| state_key::with_remote(key, server)));
             for server in [server, Endpoint { port: 0, ..server }] {
                 keys.push(state_key::nat_filter(tenant, protocol, client, server));
             }
@@ -160,7 +168,7 @@ impl NamedFlow {
             let tuple = FlowTuple { protocol, source: external, destination: endpoint(other) };
             state_key::firewall(self.tenant, &tuple)
         });
-        [self.external_key(external)].into_iter().chain(flow).collect()
+        self.of_both_nats(self.external_key(external)).chain(flow).collect()
     }
 
     /// Replaces an external endpoint of a NAT by the inside endpoint behind it. Returns `None` if
@@ -168,7 +176,8 @@ impl NamedFlow {
     pub(super) fn behind_nat(&self, found: &[HeldEntry]) -> Option<Self> {
         let inside_of = |end| {
             let key = self.external_key(endpoint(end));
-            let mapping = found.iter().find(|held| held.key == key)?;
+            let mapping =
+                found.iter().find(|held| self.of_both_nats(key).any(|it| it == held.key))?;
             Some(socket_address(Mapping::decode(&mapping.value).to))
         };
         // In a flow between two inside hosts, each packet names the external endpoint of the other
@@ -194,7 +203,7 @@ impl NamedFlow {
 
     fn is_inside(&self, end: SocketAddr, found: &[HeldEntry]) -> bool {
         let key = self.inside_key(endpoint(end));
-        found.iter().any(|held| held.key == key)
+        found.iter().any(|held| self.of_both_nats(key).any(|it| it == held.key))
     }
 }
 

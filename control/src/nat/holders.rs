@@ -69,7 +69,7 @@ impl HolderQuery {
         Ok(Self(query))
     }
 
-    /// Asks only for one protocol, and for one remote host of a protocol without ports.
+    /// Asks only for one protocol, and for one remote host.
     ///
     /// # Errors
     /// If the protocol is unknown, or has no ports although the query has one.
@@ -88,6 +88,37 @@ impl HolderQuery {
         }
         self.0.remote = remote;
         Ok(self)
+    }
+
+    /// Does the same with a remote end that may have a port.
+    #[doc(hidden)]
+    pub fn narrowed_to(
+        mut self,
+        protocol: Option<&str>,
+        remote: Option<RemoteEnd>,
+    ) -> Result<Self, HolderQueryError> {
+        self.0.remote_port = remote.and_then(|remote| remote.port);
+        self.narrowed(protocol, remote.map(|remote| remote.address))
+    }
+}
+
+/// The remote end in a query: `ADDRESS` or `ADDRESS:PORT`.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct RemoteEnd {
+    address: Ipv4Addr,
+    port: Option<u16>,
+}
+
+impl core::str::FromStr for RemoteEnd {
+    type Err = core::net::AddrParseError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if !text.contains(':') {
+            return Ok(Self { address: text.parse()?, port: None });
+        }
+        let end: core::net::SocketAddrV4 = text.parse()?;
+        Ok(Self { address: *end.ip(), port: Some(end.port()) })
     }
 }
 
@@ -150,7 +181,7 @@ pub struct NatHolder {
     pub last_port: Option<u16>,
     /// The protocol, if the mapping is for one only.
     pub protocol: Option<String>,
-    /// The remote host of a protocol without ports.
+    /// The remote end of a connection, or the remote host of a protocol without ports.
     pub remote: Option<String>,
     /// When the subscriber got it, if the searched files have that.
     pub given: Option<String>,
@@ -168,7 +199,9 @@ impl NatHolder {
             first_port: holding.ports.map(|[first, _]| first),
             last_port: holding.ports.map(|[_, last]| last),
             protocol: holding.protocol.map(|protocol| Named(protocol).to_string()),
-            remote: holding.remote.map(|remote| remote.to_string()),
+            remote: holding.remote.map(|remote| {
+                holding.remote_port.map_or(remote.to_string(), |port| format!("{remote}:{port}"))
+            }),
             given: tenure.given_ms.map(moment::utc),
             freed: tenure.freed_ms.map(moment::utc),
         }

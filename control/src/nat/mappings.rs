@@ -24,10 +24,13 @@ pub struct NatMapping {
     /// The endpoint under which the outside sees it.
     #[schema(value_type = String)]
     pub external: SocketAddr,
-    /// The only remote host that the mapping is for, if its protocol has no ports.
+    /// The only remote host that the mapping is for, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub remote: Option<IpAddr>,
+    /// The remote port, if the mapping is for one connection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remote_port: Option<u16>,
     /// The entry that holds the mapping.
     #[serde(flatten)]
     pub entry: Entry,
@@ -54,6 +57,7 @@ impl NatMapping {
             inside: socket_address(ends.inside),
             external: socket_address(ends.external),
             remote: ends.remote,
+            remote_port: Some(held.key.ends().1.port).filter(|port| *port != 0),
             entry: held.into(),
         })
     }
@@ -188,6 +192,10 @@ mod tests {
         let plain = listed(state_key::nat_out(TenantId(0), 17, INSIDE));
         assert_eq!(plain["external"], "198.19.0.1:2050");
         assert!(plain["kind"] == "nat-out" && plain.get("remote").is_none(), "{plain}");
+        assert!(plain.get("remote_port").is_none(), "{plain}");
+        let server = Endpoint::v4([192, 0, 2, 1], 53);
+        let key = state_key::with_remote(state_key::nat_out(TenantId(0), 17, INSIDE), server);
+        assert_eq!(listed(key)["remote_port"], 53);
         let six = Endpoint::new("2001:db8::5".parse().unwrap(), 4000);
         assert_eq!(listed(state_key::nat_out(TenantId(0), 1, six))["inside"], "[2001:db8::5]:4000");
         let remote = Endpoint::v4([192, 0, 2, 1], 0);

@@ -173,7 +173,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Injects a failure into the node that owns most shards.
+    /// Injects a failure into the only node that gets packets, or else the owner of most shards.
     pub(crate) fn harm(&self, accident: Accident) -> Result<(), LabError> {
         self.ask(|answer| Request::Harm(accident, answer))?.map_err(LabError::Failed)
     }
@@ -413,7 +413,10 @@ impl Controller {
 
     /// Makes the routers send packets to the nodes that take them.
     fn update_routers(&mut self) {
-        let hosts = ready_hosts(&self.map, &self.were_ready);
+        let mut hosts = ready_hosts(&self.map, &self.were_ready);
+        if self.lab.config.has_one_receiver {
+            hosts.truncate(1);
+        }
         // A switch gets its rules from the steerer.
         let steering = self.lab.config.steering;
         if hosts.is_empty() || hosts == self.targets || steering == Steering::Switch {
@@ -426,7 +429,10 @@ impl Controller {
     }
 
     fn harm(&self, accident: Accident) -> Result<(), String> {
-        let owner = owner_of_most(&self.map).ok_or("no node owns anything")?;
+        let mut alive = self.map.members.iter().filter(|it| it.state == MemberState::Alive);
+        let receiver = alive.find(|it| host_of(&it.name).as_slice() == self.targets);
+        let receiver = receiver.filter(|_| self.lab.config.has_one_receiver).map(|it| it.id);
+        let owner = receiver.or(owner_of_most(&self.map)).ok_or("no node owns anything")?;
         match accident {
             Accident::Kill => self.control.order(Order::Kill(owner)),
             Accident::Pause => {
@@ -483,11 +489,13 @@ fn configuration(lab: &LabConfig, key: &Path, life: &NodeLife) -> String {
     let listen = control(host);
     let directory = directory.display();
     let key = key.display();
+    let capacity =
+        lab.table_capacity.map(|it| format!("table-capacity = {it}\n")).unwrap_or_default();
     format!(
         "cluster = \"{DEFAULT_CLUSTER}\"\nname = \"{name}\"\nlisten = \"{listen}:{PORT}\"\n\
          key-file = \"{key}\"\ndirectory = \"{directory}\"\n\
          state-directory = \"{directory}\"\nshared-memory-reads = false\n\
-         end-with-stdin = true\nstart = {start}\n{}",
+         end-with-stdin = true\nstart = {start}\n{capacity}{}",
         gateway_at(lab, lab.chain.detours.then_some(host))
     )
 }

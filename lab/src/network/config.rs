@@ -60,6 +60,12 @@ pub struct LabConfig {
     /// Whether followers read their replicas. `lab run --ways` compares both values.
     #[serde(skip)]
     pub(crate) replica_reads: bool,
+    /// Whether the routers send all packets to one node, as a switch with the shared address does.
+    #[serde(skip)]
+    pub(crate) has_one_receiver: bool,
+    /// Entries of each shard, if an experiment needs more than the default.
+    #[serde(skip)]
+    pub(crate) table_capacity: Option<u32>,
     /// Downloads of the experiment `failure`.
     pub(crate) downloads: DownloadsConfig,
     /// The network functions of the cluster. Linux hosts get equivalent rules.
@@ -120,6 +126,8 @@ impl Default for LabConfig {
             large_packets: false,
             kernel_path: true,
             replica_reads: true,
+            has_one_receiver: false,
+            table_capacity: None,
             downloads: DownloadsConfig::default(),
             chain: default_chain(),
         }

@@ -14,6 +14,9 @@ pub(crate) struct PacketCounts {
     /// Reads of state for them: in a follower's replica, and by asking the owner.
     pub(crate) replica_reads: u64,
     pub(crate) tcp_reads: u64,
+    /// Transactions for which a packet has waited, and those of deferred changes.
+    pub(crate) commits: u64,
+    pub(crate) deferred_commits: u64,
 }
 
 impl PacketCounts {
@@ -26,6 +29,8 @@ impl PacketCounts {
             detoured: count("detoured"),
             replica_reads: count("replica_reads"),
             tcp_reads: count("access:remote_tcp"),
+            commits: count("commits"),
+            deferred_commits: count("deferred_commits"),
         }
     }
 
@@ -37,6 +42,8 @@ impl PacketCounts {
             detoured: self.detoured.saturating_sub(earlier.detoured),
             replica_reads: self.replica_reads.saturating_sub(earlier.replica_reads),
             tcp_reads: self.tcp_reads.saturating_sub(earlier.tcp_reads),
+            commits: self.commits.saturating_sub(earlier.commits),
+            deferred_commits: self.deferred_commits.saturating_sub(earlier.deferred_commits),
         }
     }
 
@@ -64,6 +71,8 @@ impl Sum for PacketCounts {
             detoured: sum.detoured + one.detoured,
             replica_reads: sum.replica_reads + one.replica_reads,
             tcp_reads: sum.tcp_reads + one.tcp_reads,
+            commits: sum.commits + one.commits,
+            deferred_commits: sum.deferred_commits + one.deferred_commits,
         })
     }
 }

@@ -2,7 +2,7 @@
 //! begins with all of them, and the store need not be asked.
 
 use super::line::{Cause, Day, FORMAT, Holding, HoldingKind, Line, Mark, Record, Utc};
-use core::net::Ipv4Addr;
+use core::net::{Ipv4Addr, SocketAddrV4};
 use std::collections::BTreeMap;
 
 /// The wall clock has jumped if it gains or loses more than this in a round.
@@ -17,7 +17,7 @@ pub(super) struct Place {
     pub(super) address: Ipv4Addr,
     pub(super) port: u16,
     pub(super) protocol: Option<u8>,
-    pub(super) remote: Option<Ipv4Addr>,
+    pub(super) remote: Option<SocketAddrV4>,
 }
 
 /// A block or a mapping. A block that slots share may have several ranges of ports.

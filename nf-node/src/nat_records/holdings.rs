@@ -4,11 +4,12 @@ use super::book::{Change, Place, Placed, Update};
 use super::line::{Holding, HoldingKind, Utc};
 use crate::chain::{Chain, Function};
 use crate::functions::balancer::load_balancer::Choice;
-use core::net::Ipv4Addr;
+use crate::nf::state_key::KeyKind;
+use core::net::{Ipv4Addr, SocketAddrV4};
 use nearstate_placement::steering::static_map::{StaticMapping, StaticRange};
 use nearstate_store::flow::holdings::{Held, HeldBlock, HoldingChange, HoldingEvent};
 use nearstate_store::fnv::fnv;
-use nearstate_store::{Address, Endpoint, TenantId};
+use nearstate_store::{Address, Endpoint, Key, TenantId, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -86,10 +87,23 @@ pub(super) fn plain(
     tenant: &str,
     id: TenantId,
 ) -> Holding {
-    let (ports, protocol, remote, prefix, is_moving) = Default::default();
+    let (ports, protocol, remote, remote_port, host_port, prefix, is_moving) = Default::default();
     let tenant = tenant.to_owned();
     let tenant_id = id.0;
-    Holding { address, ports, protocol, remote, kind, host, prefix, tenant, tenant_id, is_moving }
+    Holding {
+        address,
+        ports,
+        protocol,
+        remote,
+        remote_port,
+        host_port,
+        kind,
+        host,
+        prefix,
+        tenant,
+        tenant_id,
+        is_moving,
+    }
 }
 
 /// The names of all tenants that this process has served. Blocks may outlast their tenant.
@@ -137,19 +151,32 @@ impl Names {
     fn placed(&self, held: &Held) -> Option<Placed> {
         match held {
             Held::Block(block) => Some(self.of_block(block)),
-            Held::Entry(slot, key, value) => {
-                let (remote, external) = key.ends();
-                let address = external.ipv4()?;
-                let remote = remote.ipv4();
-                let host = Choice::decode(value).to.ip();
-                let id = key.tenant();
-                let protocol = Some(key.protocol());
-                let holding = plain(HoldingKind::Portless, address, host, &self.of(id), id);
-                let place = Place { slot: slot.0, address, port: 0, protocol, remote };
-                Some(Placed { place, holdings: vec![Holding { protocol, remote, ..holding }] })
-            }
+            Held::Entry(slot, key, value) => self.of_entry(slot.0, key, value),
             _ => None,
         }
+    }
+
+    fn of_entry(&self, slot: u16, key: &Key, value: &Value) -> Option<Placed> {
+        let is_connection = KeyKind::of(key) == Some(KeyKind::NatIn);
+        let (kind, external, remote) = match key.ends() {
+            (external, remote) if is_connection => (HoldingKind::Connection, external, remote),
+            (remote, external) => (HoldingKind::Portless, external, remote),
+        };
+        let address = external.ipv4()?;
+        // Both values begin with the inside endpoint.
+        let host = Choice::decode(value).to;
+        let protocol = Some(key.protocol());
+        let holding = Holding {
+            ports: is_connection.then_some([external.port; 2]),
+            protocol,
+            remote: remote.ipv4(),
+            remote_port: Some(remote.port).filter(|port| *port != 0),
+            host_port: is_connection.then_some(host.port),
+            ..plain(kind, address, host.ip(), &self.of(key.tenant()), key.tenant())
+        };
+        let remote = remote.ipv4().map(|address| SocketAddrV4::new(address, remote.port));
+        let place = Place { slot, address, port: external.port, protocol, remote };
+        Some(Placed { place, holdings: vec![holding] })
     }
 
     fn of_block(&self, block: &HeldBlock) -> Placed {

@@ -68,6 +68,8 @@ pub enum HoldingKind {
     Static,
     /// A mapping of a protocol without ports, for one remote host.
     Portless,
+    /// A mapping of one connection.
+    Connection,
 }
 
 impl HoldingKind {
@@ -78,6 +80,7 @@ impl HoldingKind {
             Self::Block => "block",
             Self::Static => "static",
             Self::Portless => "portless",
+            Self::Connection => "connection",
         }
     }
 }
@@ -94,9 +97,15 @@ pub struct Holding {
     /// The IP protocol, if the holding is for one only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protocol: Option<u8>,
-    /// The remote host of a protocol without ports.
+    /// The remote host of a connection, or of a protocol without ports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote: Option<Ipv4Addr>,
+    /// The remote port of a connection. An echo, and a listener of FTP, have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote_port: Option<u16>,
+    /// The inside port of a connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_port: Option<u16>,
     /// How the subscriber has got it.
     pub kind: HoldingKind,
     /// The inside address.

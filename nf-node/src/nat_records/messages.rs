@@ -47,8 +47,11 @@ pub struct PortQuery {
     pub port: Option<u16>,
     /// The IP protocol.
     pub protocol: Option<u8>,
-    /// The remote host of a protocol without ports.
+    /// The remote host of a connection, or of a protocol without ports.
     pub remote: Option<Ipv4Addr>,
+    /// The remote port of a connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote_port: Option<u16>,
     /// The first millisecond of the period, since 1970.
     pub first_ms: u64,
     /// The last one.
@@ -59,7 +62,15 @@ impl PortQuery {
     /// Asks for all ports and protocols of an address.
     #[must_use]
     pub const fn new(address: Ipv4Addr, first_ms: u64, last_ms: u64) -> Self {
-        Self { address, port: None, protocol: None, remote: None, first_ms, last_ms }
+        Self {
+            address,
+            port: None,
+            protocol: None,
+            remote: None,
+            remote_port: None,
+            first_ms,
+            last_ms,
+        }
     }
 
     pub(super) fn matches(&self, holding: &Holding) -> bool {
@@ -78,6 +89,7 @@ impl PortQuery {
             && has_port
             && fits(self.protocol, holding.protocol)
             && fits(self.remote, holding.remote)
+            && fits(self.remote_port, holding.remote_port)
     }
 
     /// Whether no other holding can match while this one does.
@@ -88,6 +100,12 @@ impl PortQuery {
                 holding.ports.is_none() || self.port.is_some() && self.protocol.is_some()
             }
             HoldingKind::Portless => self.protocol.is_some() && self.remote.is_some(),
+            HoldingKind::Connection => {
+                self.port.is_some()
+                    && self.protocol.is_some()
+                    && self.remote_port.is_some()
+                    && holding.remote_port.is_some()
+            }
         }
     }
 }

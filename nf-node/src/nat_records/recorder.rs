@@ -147,7 +147,13 @@ impl Recorder {
             let has_overflowed = taken == Some(None);
             let mut updates = taken.flatten();
             if updates.is_none()
-                && let Some(feed) = store.follow_holdings(shard, KeyKind::Balance as u8).await
+                && let Some(feed) = store
+                    .follow_holdings_and_connections(
+                        shard,
+                        KeyKind::Balance as u8,
+                        KeyKind::NatIn as u8,
+                    )
+                    .await
             {
                 updates = feed.take();
                 self.feeds.insert(shard, feed);

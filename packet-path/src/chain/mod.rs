@@ -11,6 +11,7 @@ mod addresses;
 mod facts;
 mod function;
 pub mod live_pools;
+mod named_pools;
 #[doc(hidden)]
 pub mod parts;
 mod run;
@@ -155,7 +156,7 @@ impl Chain {
                 }
                 FunctionName::Nat => {
                     let section = config.nat.as_ref().ok_or_else(missing)?;
-                    let nat = parts::nat(section, config, slots, given_pools)?
+                    let nat = parts::nat_with_pools(section, config, slots, given_pools)?
                         .with_topology(&topology)
                         .with_timeouts(timeouts);
                     pools.extend(nat.rows().cloned());
@@ -198,7 +199,7 @@ impl Chain {
             takes_detours: config.detours,
             program: None,
             topology,
-            facts: Facts::of(config),
+            facts: Facts::of(config)?,
         };
         chain.completed(config)
     }
@@ -215,7 +216,8 @@ impl Chain {
     }
 
     fn pcp_server(&self, config: &PcpConfig) -> Option<PcpServer> {
-        let nats = (self.nat().cloned(), self.nat64().cloned());
+        let nats =
+            (self.nat().filter(|nat| !nat.maps_connections()).cloned(), self.nat64().cloned());
         let is_wanted = config.enabled && (nats.0.is_some() || nats.1.is_some());
         let rules = self.firewall_rules().cloned();
         is_wanted.then(|| PcpServer::new(nats, rules, config.lifetime_max_s))
@@ -328,7 +330,7 @@ impl Chain {
         (stage, self.function(packet.side, stage).and_then(|function| function.key(packet)))
     }
 
-    /// Returns the mapping with this number from the list of candidates for a flow without ports.
+    /// Returns the mapping with this number from the list of candidates for a new flow.
     /// The best candidate has number 0.
     #[must_use]
     pub fn candidate(
@@ -353,7 +355,7 @@ impl Chain {
     ) -> Result<(), DropReason> {
         let mut candidates = (0..).map_while(|number| self.candidate(steering, tuple, number));
         let free = candidates.find(|candidate| !is_taken(candidate.rival()));
-        free.map(|free| free.ask(changes)).ok_or(DropReason::AddressTaken)
+        free.map(|free| free.ask(changes)).ok_or(by_address::all_taken(tuple))
     }
 
     /// Returns why the source of a packet that arrives on this side is refused, or `None` if it is
@@ -420,7 +422,7 @@ impl Chain {
     /// from outside. It does if it goes to an endpoint of the chain's own NAT (hairpinning, RFC
     /// 4787 REQ-9), or is between a host inside and a service.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn turns_round(&self, side: Side, tuple: &FlowTuple) -> bool {
         let protocol = tuple.protocol;
         let to = &tuple.destination;
@@ -474,6 +476,9 @@ impl Chain {
         Steering::new(seed, self.slots, self.affinity, self.pools.clone())
             .with_first_slot(self.first_slot)
             .with_static_map(static_map)
+            .with_connections_of(
+                self.nat().filter(|it| it.maps_connections()).map(|it| it.pool().nat()),
+            )
             .with_service_map(self.service_map.clone())
     }
 

@@ -1,7 +1,7 @@
 //! Creates the functions of a chain from their sections in the configuration, and checks that they
 //! fit together.
 
-use super::{Function, NAT_POOL, NAT64_POOL};
+use super::{Function, NAT_POOL, NAT64_POOL, named_pools};
 use crate::config::address_plan::{Section, addresses_of, by_uplink, founding_rows, section};
 use crate::config::chain::{
     BalancingMethod, ChainConfig, ChainConfigError, FirewallConfig, FunctionName, Nat64Config,
@@ -20,7 +20,7 @@ use crate::nf::timeouts::Timeouts;
 use crate::packet::parsed::IpVersion;
 use nearstate_placement::{Affinity, StaticMap, StaticMapping, StaticRange};
 use nearstate_store::pools::pool_set::RESERVED_BLOCKS_MAX;
-use nearstate_store::pools::spec::BLOCK_PORTS;
+use nearstate_store::pools::spec::{BLOCK_PORTS, UNDIVIDED};
 use nearstate_store::{Endpoint, PoolId, PoolSpec};
 use std::collections::BTreeSet;
 
@@ -94,7 +94,19 @@ pub(super) fn firewall(section: Option<&FirewallConfig>, rules: RuleSet) -> Fire
         .with_window_checks(section.tcp_window.is_some())
 }
 
-pub(super) fn nat(
+pub(super) fn nat_with_pools(
+    section: &NatConfig,
+    config: &ChainConfig,
+    slots: u32,
+    given: &[PoolSpec],
+) -> Result<Nat44, ChainConfigError> {
+    let nat = nat(section, config, slots, given)?;
+    let pools = named_pools::build(section, config, &Vec::from_iter(nat.rows().cloned()))?;
+    Ok(nat.with_pools(pools, config.maps_connections()))
+}
+
+/// Creates a NAT without its named pools, which need the files of the sets.
+fn nat(
     section: &NatConfig,
     config: &ChainConfig,
     slots: u32,
@@ -107,6 +119,7 @@ pub(super) fn nat(
         rows if !rows.is_empty() => rows,
         _ => {
             let blocks = section.port_blocks_per_subscriber;
+            let slots = if config.maps_connections() { UNDIVIDED } else { slots };
             let pool = pool(NAT_POOL, config, slots, blocks, section.port_hold_down_s)?
                 .with_second_address(has_second_address(section.second_address));
             with_founding_rows(pool, config)?

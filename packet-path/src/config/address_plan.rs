@@ -19,6 +19,7 @@
 //! This module is pure.
 
 use crate::config::address_range::{AddressRange, covering};
+use crate::config::chain::nat_pools::listed;
 use crate::config::chain::{ChainConfig, ServiceConfig};
 use crate::config::port_tables::PortTables;
 use crate::config::static_mapping::{StaticConfig, StaticEnd, one_of_each_block};
@@ -168,6 +169,7 @@ pub(crate) fn section(config: &ChainConfig, nat: u8) -> Section<'_> {
 }
 
 /// Divides the addresses of a NAT by their uplinks. Those without one come last. No group is empty.
+/// The addresses of each named pool follow, divided in the same way.
 pub(crate) fn by_uplink(config: &ChainConfig, nat: u8) -> Vec<Addresses> {
     let mut groups = vec![Addresses::new(); config.uplinks.len() + 1];
     // One address more than the limit is enough for the pools to report the error.
@@ -176,6 +178,13 @@ pub(crate) fn by_uplink(config: &ChainConfig, nat: u8) -> Vec<Addresses> {
         let mut uplinks = config.uplinks.iter().map(|uplink| &uplink.addresses);
         let at = uplinks.position(|prefixes| prefixes.iter().any(|prefix| prefix.holds(&own)));
         groups[at.unwrap_or(config.uplinks.len())].insert(address);
+    }
+    for pool in config.pools_with_rows().iter().filter(|_| nat == NAT_POOL) {
+        let named = listed(&pool.addresses);
+        for at in 0..=config.uplinks.len() {
+            let taken = groups[at].extract_if(.., |address| named.contains(address)).collect();
+            groups.push(taken);
+        }
     }
     groups.retain(|group| !group.is_empty());
     groups

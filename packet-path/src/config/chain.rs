@@ -20,7 +20,7 @@
 //! prefix = "64:ff9b::/96"             # represents IPv4 addresses to them
 //! addresses = ["198.19.1.0/24"]       # and all other keys of [nat] except untranslated
 //!
-//! [timeouts]                          # seconds since the last packet, and their minimum
+//! [timeouts]                          # seconds since the last packet, and the minimum of the RFCs
 //! udp_s = 300                         # 120
 //! dns_s = 30                          # 10; UDP to port 53
 //! tcp_established_s = 7440            # 7440
@@ -48,9 +48,12 @@
 
 mod balancing;
 mod branches;
+mod deferral;
 mod error;
 mod extensions;
+pub(crate) mod nat_pools;
 mod rules;
+mod service_timeouts;
 mod sets;
 mod zones;
 
@@ -76,9 +79,11 @@ use core::str::FromStr;
 pub use error::ChainConfigError;
 pub use extensions::Extensions;
 use extensions::Name;
+pub use nat_pools::{NatMapping, NatPoolConfig};
 use nearstate_store::limits::PORT_HOLD_DOWN_MS;
 use nearstate_store::pools::spec::BLOCKS_PER_ADDRESS;
 use serde::{Deserialize, Serialize};
+pub use service_timeouts::ServiceTimeoutConfig;
 pub use sets::{SetConfig, SetContent};
 pub use zones::{UplinkConfig, ZoneConfig, ZoneSide};
 
@@ -198,6 +203,9 @@ pub struct ChainConfig {
     /// The lifetimes of unused state.
     #[serde(default)]
     pub timeouts: Timeouts,
+    /// Shorter lifetimes for single services. The first table that fits a flow counts.
+    #[serde(default, rename = "service_timeout", skip_serializing_if = "Vec::is_empty")]
+    pub service_timeouts: Vec<ServiceTimeoutConfig>,
     /// The section for mappings that hosts behind a NAT request.
     #[serde(default)]
     pub pcp: PcpConfig,
@@ -212,7 +220,8 @@ impl ChainConfig {
     /// subscriber may use. With too many slots, one could run out of ports while others have many.
     #[must_use]
     pub fn suitable_slots(&self, shards: u16) -> u32 {
-        let nat = self.nat.as_ref().map(|nat| (NAT_POOL, nat.port_blocks_per_subscriber));
+        let nat = self.nat.as_ref().filter(|_| !self.maps_connections());
+        let nat = nat.map(|nat| (NAT_POOL, nat.port_blocks_per_subscriber));
         let nat64 = self.nat64.as_ref().map(|nat| (NAT64_POOL, nat.port_blocks_per_subscriber));
         let most_slots = |(nat, wanted): (u8, u16)| {
             let addresses = by_uplink(self, nat).iter().map(|group| group.len()).min();
@@ -249,11 +258,17 @@ pub const BLOCKS_UNSET: u16 = u16::MAX;
 
 /// The configuration of NAT44.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, remote = "Self")]
 pub struct NatConfig {
-    /// The external addresses.
+    /// The external addresses, with those of all named pools.
     #[serde(deserialize_with = "address_range::list")]
     pub addresses: Vec<AddressRange>,
+    /// Which flows share an external endpoint. A running cluster cannot change it.
+    #[serde(default, skip_serializing_if = "NatMapping::is_default")]
+    pub mapping: NatMapping,
+    /// The first pool that selects a new flow gives it its address.
+    #[serde(default, rename = "pool", skip_serializing_if = "Vec::is_empty")]
+    pub pools: Vec<NatPoolConfig>,
     /// The largest number of port blocks of one inside address, with 64 ports each (RFC 6888
     /// REQ-4). [`BLOCKS_UNSET`] without this key: then the cluster's value from its formation
     /// applies, by default 128.
@@ -346,6 +361,10 @@ pub struct FirewallConfig {
     /// change that adds a firewall must contain this key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopts_open_flows: Option<bool>,
+    /// Whether the firewall drops a client's segments until the server has answered its SYN. By
+    /// default it does, and a connection then waits for five commits instead of one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check_handshake: Option<bool>,
     /// The limits of connections and of their rates.
     #[serde(default, rename = "limit", skip_serializing_if = "Vec::is_empty")]
     pub limits: Vec<LimitConfig>,
@@ -483,6 +502,8 @@ impl ChainConfig {
             second_address: None,
             filtering: Filtering::default(),
             untranslated: vec![],
+            mapping: NatMapping::default(),
+            pools: vec![],
             static_mappings: vec![],
         };
         let nat64 = Nat64Config {
@@ -516,6 +537,7 @@ impl ChainConfig {
             firewall: has(FunctionName::Firewall).then_some(firewall),
             load_balancer: has(FunctionName::LoadBalancer).then(demo_balancer),
             timeouts: Timeouts::default(),
+            service_timeouts: vec![],
             pcp: PcpConfig::default(),
             functions,
             extensions,

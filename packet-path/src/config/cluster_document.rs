@@ -128,6 +128,7 @@ impl ChainConfig {
             uplinks: Vec::new(),
             remote: Remote::default(),
             detours: false,
+            service_timeouts: Vec::new(),
             nat: None,
             nat64: None,
             firewall: None,

@@ -42,12 +42,17 @@ pub fn effects(old: &ChainConfig, new: &ChainConfig) -> Result<Vec<String>, Fixe
     nats(old, new, &mut lines);
     services(old, new, &mut lines);
     branches(old, new, &mut lines);
-    if old.timeouts != new.timeouts {
+    if old.timeouts != new.timeouts || old.service_timeouts != new.service_timeouts {
         lines.push(
             "timeouts: flows get the new lifetimes when their state changes next, new flows at \
              once"
                 .to_owned(),
         );
+    }
+    let check = |chain: &ChainConfig| chain.firewall.as_ref().and_then(|it| it.check_handshake);
+    if check(old) != check(new) && has_firewall(new) {
+        let effect = if new.skips_handshake_check() { "off" } else { "on" };
+        lines.push(format!("check of handshakes: {effect} for new connections; open ones go on"));
     }
     if old.detours != new.detours {
         let effect = if new.detours { "on; nodes probe each other first" } else { "off" };
@@ -76,12 +81,20 @@ pub fn number_parts(chain: &mut ChainConfig, version: u64) {
 pub fn keeps_decisions(old: &ChainConfig, new: &ChainConfig) -> bool {
     let without_rules = |chain: &ChainConfig| {
         let firewall = None::<FirewallConfig>;
-        let (timeouts, pcp) = Default::default();
+        let (timeouts, service_timeouts, pcp) = Default::default();
         // Rules ask a set only for a new flow. Limits and other functions also do for known ones.
         let has_limits = chain.firewall.iter().any(|firewall| !firewall.limits.is_empty());
         let matter = has_limits || !chain.extensions.is_empty();
         let sets = if matter { chain.sets.clone() } else { Vec::new() };
-        ChainConfig { firewall, sets, timeouts, pcp, detours: false, ..chain.clone() }
+        ChainConfig {
+            firewall,
+            sets,
+            timeouts,
+            service_timeouts,
+            pcp,
+            detours: false,
+            ..chain.clone()
+        }
     };
     without_rules(old) == without_rules(new)
         && guards::effects(old.firewall.as_ref(), new.firewall.as_ref()).is_empty()
@@ -117,6 +130,11 @@ fn fixed_keys(old: &ChainConfig, new: &ChainConfig) -> Vec<String> {
         "chain.functions",
         "nearly every flow would belong to another node if a NAT came or went, or a load balancer \
          without a NAT",
+    );
+    check(
+        old.nat.is_some() == new.nat.is_some() && old.maps_connections() != new.maps_connections(),
+        "chain.nat.mapping",
+        "nearly every flow would belong to another node; form a new cluster, or add a new tenant",
     );
     let rests = |chain: &ChainConfig| {
         let nat = chain.nat.as_ref().map(|nat| nat.port_hold_down_s);
@@ -267,6 +285,11 @@ fn nats(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
             lines.push(format!(
                 "untranslated: {count}; hosts that have a mapping keep it for their open flows"
             ));
+        }
+        if old.pools != new.pools {
+            lines.push(
+                "named pools: new flows follow them; open flows keep their address".to_owned(),
+            );
         }
         filtering("nat", old.filtering != new.filtering, lines);
     }

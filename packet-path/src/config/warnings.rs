@@ -7,10 +7,11 @@ mod lists;
 mod routes;
 mod unused;
 
-use crate::config::chain::ChainConfig;
+use crate::config::chain::{ChainConfig, ServiceTimeoutConfig};
 use crate::config::dead_rules;
 use crate::config::node::{Durability, NodeConfig};
 use crate::config::router::RouterConfig;
+use crate::nf::timeouts::{DNS_S_MIN, LifetimeError, Timeouts, UDP_S_MIN};
 use core::net::IpAddr;
 use std::path::Path;
 
@@ -31,7 +32,7 @@ pub fn of(config: &NodeConfig) -> Vec<String> {
     all
 }
 
-/// Returns the warnings about the rules, sets and forwards of a chain that has its files.
+/// Returns the warnings about the rules, sets, forwards and times of a chain that has its files.
 #[doc(hidden)]
 #[must_use]
 pub fn of_chain(chain: &ChainConfig) -> Vec<String> {
@@ -39,7 +40,38 @@ pub fn of_chain(chain: &ChainConfig) -> Vec<String> {
     let mut all = dead_rules::of_rules(chain, &rules);
     all.extend(dead_rules::forwards::warnings(chain, &rules));
     all.extend(chain.sets.iter().flat_map(lists::of));
+    all.extend(chain.needs_exact_phases().filter(|_| chain.skips_handshake_check()).map(
+        |reason| {
+            format!(
+                "`chain.firewall.check_handshake = false` has no effect: {reason} needs the exact \
+             phase of each connection"
+            )
+        },
+    ));
+    all.extend(unused::of_mapping(chain));
+    all.extend(chain.timeouts.below_rfcs().map(|LifetimeError { key, found, least, .. }| {
+        format!(
+            "`chain.timeouts.{key}` is {found}, and hosts expect at least {least}: a flow with \
+             this lifetime loses its state after {found} s without a packet"
+        )
+    }));
+    all.extend(chain.service_timeouts.iter().filter_map(short_service));
     all
+}
+
+/// Warns about a service with a lifetime below that of the RFCs.
+fn short_service(table: &ServiceTimeoutConfig) -> Option<String> {
+    let ServiceTimeoutConfig { protocol, port, idle_s, transitory_s, .. } = *table;
+    let least = Timeouts { udp_s: UDP_S_MIN, dns_s: DNS_S_MIN, ..Timeouts::default() };
+    let times =
+        [(idle_s, least.of_flow(protocol.number(), port)), (transitory_s, least.tcp_transitory_s)];
+    let (found, least) =
+        times.into_iter().find(|(found, least)| found.is_some_and(|it| it < *least))?;
+    Some(format!(
+        "`chain.service_timeout`: {} port {port} has {} s, and hosts expect at least {least}",
+        protocol.name(),
+        found?
+    ))
 }
 
 /// Returns the warnings about the router and the chain of a tenant.

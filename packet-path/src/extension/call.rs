@@ -11,6 +11,7 @@ use super::pass::{Count, Noted, OwnCommit, When};
 use super::program::{PassInput, PassOutput, Program, Sight, Stage, Wanted};
 use crate::chain::{Chain, Function};
 use crate::function_counts::Counter;
+use crate::functions::connection_tag::Layout;
 use crate::nf::decisions::Decisions;
 use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::packet::headers::tcp::TcpSegment;
@@ -242,6 +243,9 @@ impl<'a> Call<'a> {
         self.reads += 1;
         let found = self.output.reader.read(wanted, into);
         self.must_wait = found.is_none();
+        if Layout::may_have_tag(&into.value) && found == Some(true) {
+            self.output.reader.show_steps(&self.packet, wanted, into);
+        }
         found.ok_or(Halt(Cause::Read))
     }
 

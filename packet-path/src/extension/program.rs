@@ -73,6 +73,9 @@ pub(crate) trait Reader {
     /// Reads an entry, and returns whether it exists. `None` if the packet must wait.
     fn read(&mut self, wanted: Wanted<'_>, into: &mut Entry) -> Option<bool>;
 
+    /// Gives a found entry with a tag the steps of its connection that the pipe has deferred.
+    fn show_steps(&mut self, _packet: &Packet<'_>, _wanted: Wanted<'_>, _entry: &mut Entry) {}
+
     /// Tells the owner of an entry that a packet has used it.
     fn renew(&mut self, _slot: SlotId, _key: &Key) {}
 

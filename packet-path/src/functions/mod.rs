@@ -5,6 +5,7 @@ mod bounds;
 mod branches;
 mod built_in;
 pub mod classifier;
+pub(crate) mod connection_tag;
 pub mod entry_rules;
 pub mod entry_words;
 mod expected;
@@ -16,6 +17,7 @@ pub mod meter;
 pub mod nat;
 mod rate_limiter;
 pub(crate) mod reassembly;
+pub(crate) mod service_lifetimes;
 mod tftp;
 
 use crate::extension::Definition;

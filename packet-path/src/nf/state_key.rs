@@ -18,6 +18,8 @@
 //! 12 hairpin-in    source given to it    virtual endpoint
 //! 13 settings      slot                  unspecified
 //! ```
+//!
+//! With a mapping for each connection, `nat-out` and `nat-in` also have the remote endpoint.
 
 use crate::extension::registry;
 use core::fmt;
@@ -126,11 +128,15 @@ pub fn words(key: &Key) -> String {
     let (a, b) = key.ends();
     let protocol = Named(key.protocol());
     let mut words = match KeyKind::of(key) {
-        Some(KeyKind::NatOut) => format!("the mapping of inside endpoint {protocol} {a}"),
+        Some(KeyKind::NatOut) => {
+            format!("the mapping of inside endpoint {protocol} {a}{}", remote_words(key))
+        }
         Some(KeyKind::NatIn) if a == TO_BE_FILLED => {
             format!("the holder of the external {protocol} endpoint that is taken")
         }
-        Some(KeyKind::NatIn) => format!("the holder of external endpoint {protocol} {a}"),
+        Some(KeyKind::NatIn) => {
+            format!("the holder of external endpoint {protocol} {a}{}", remote_words(key))
+        }
         Some(KeyKind::Firewall) => {
             let [a, b] = [a, b].map(|end| end_words(key.protocol(), end));
             format!("the flow {protocol} {a} <-> {b}")
@@ -249,6 +255,34 @@ pub fn nat_out(tenant: TenantId, protocol: u8, inside: Endpoint) -> Key {
 #[inline]
 pub fn nat_in(tenant: TenantId, protocol: u8, external: Endpoint) -> Key {
     Key::new(KeyKind::NatIn as u8, protocol, tenant, (external, Endpoint::default()))
+}
+
+/// Returns a key of [`nat_out`] or [`nat_in`] for a mapping that serves only this remote end.
+/// An echo has one identifier, which the NAT translates, so its remote end has no port.
+#[doc(hidden)]
+#[must_use]
+#[inline]
+pub fn with_remote(mapping: Key, remote: Endpoint) -> Key {
+    let port = if mapping.protocol() == 1 { 0 } else { remote.port };
+    let ends = (mapping.ends().0, Endpoint { port, ..remote });
+    Key::new(mapping.kind(), mapping.protocol(), mapping.tenant(), ends)
+}
+
+/// Returns the only remote end of the mapping with this key, if it has one.
+#[doc(hidden)]
+#[must_use]
+#[inline]
+pub fn remote_of(mapping: &Key) -> Option<Endpoint> {
+    Some(mapping.ends().1).filter(|remote| *remote != Endpoint::default())
+}
+
+/// Describes that remote end, to follow the words for the mapping's endpoint.
+pub(crate) fn remote_words(mapping: &Key) -> String {
+    match remote_of(mapping) {
+        None => String::new(),
+        Some(Endpoint { address, port: 0 }) => format!(" with {address}"),
+        Some(remote) => format!(" with {remote}"),
+    }
 }
 
 /// Returns a `nat-in` key without its external endpoint, which is not known yet. The store fills in

@@ -1,7 +1,7 @@
 //! Lifetimes of unused state, by protocol and phase.
 //!
 //! All functions of a chain share one set of lifetimes, so a mapping and the flow that uses it end
-//! together. Values below the minimum of an RFC are refused.
+//! together. A value below the minimum of an RFC causes a warning.
 
 use crate::duration;
 use crate::packet::headers::udp;
@@ -21,6 +21,8 @@ pub const ICMP_S_MIN: u32 = 60;
 /// The minimum for DNS queries, because no answered query takes longer. RFC 4787 REQ-5a allows any
 /// value for such a port.
 pub const DNS_S_MIN: u32 = 10;
+/// The shortest lifetime. A packet may wait 2 s for the store, and must then find its entries.
+pub(crate) const LIFETIME_S_MIN: u32 = 3;
 /// The UDP port of DNS servers.
 pub const DNS_PORT: u16 = 53;
 /// The maximum of `seen_within_ms`.
@@ -44,23 +46,23 @@ pub struct LifetimeError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timeouts {
-    /// Lifetime of UDP flows and mappings, and of those of protocols without ports. At least 120
-    /// (RFC 4787 REQ-5), by default 300 (REQ-5c, RFC 6092 REC-12).
+    /// Lifetime of UDP flows and mappings, and of those of protocols without ports. By default 300
+    /// (RFC 4787 REQ-5c, RFC 6092 REC-12).
     #[serde(deserialize_with = "duration::seconds")]
     pub udp_s: u32,
     /// Lifetime of UDP flows to port 53. A resolver takes a new port for each query and hardly uses
-    /// it again. At least 10, by default 30.
+    /// it again. By default 30.
     #[serde(deserialize_with = "duration::seconds")]
     pub dns_s: u32,
-    /// Lifetime of TCP connections after their handshake, and of a balancer's TCP flows. At least
+    /// Lifetime of TCP connections after their handshake, and of a balancer's TCP flows. By default
     /// 7440.
     #[serde(deserialize_with = "duration::seconds")]
     pub tcp_established_s: u32,
-    /// Lifetime of TCP connections before the end of the handshake, and after a FIN or a reset. At
-    /// least 240.
+    /// Lifetime of TCP connections before the end of the handshake, and after a FIN or a reset. By
+    /// default 240.
     #[serde(deserialize_with = "duration::seconds")]
     pub tcp_transitory_s: u32,
-    /// Lifetime of ICMP queries. At least 60.
+    /// Lifetime of ICMP queries. By default 60.
     #[serde(deserialize_with = "duration::seconds")]
     pub icmp_s: u32,
     /// Milliseconds until all replicas know when an entry was last used. Counts of packets and
@@ -88,18 +90,33 @@ impl Timeouts {
     /// # Errors
     /// Returns the first value that is not.
     pub fn check(&self) -> Result<(), LifetimeError> {
-        let rows = [
-            ("udp_s", self.udp_s, UDP_S_MIN, TTL_MAX_S),
-            ("dns_s", self.dns_s, DNS_S_MIN, TTL_MAX_S),
-            ("tcp_established_s", self.tcp_established_s, TCP_ESTABLISHED_S_MIN, TTL_MAX_S),
-            ("tcp_transitory_s", self.tcp_transitory_s, TCP_TRANSITORY_S_MIN, TTL_MAX_S),
-            ("icmp_s", self.icmp_s, ICMP_S_MIN, TTL_MAX_S),
-            ("seen_within_ms", self.seen_within_ms, SOFT_STATE_MS as u32, SEEN_WITHIN_MS_MAX),
-        ];
-        match rows.into_iter().find(|(_, found, least, most)| !(least..=most).contains(&found)) {
-            None => Ok(()),
-            Some((key, found, least, most)) => Err(LifetimeError { key, found, least, most }),
-        }
+        let seen = LifetimeError {
+            key: "seen_within_ms",
+            found: self.seen_within_ms,
+            least: SOFT_STATE_MS as u32,
+            most: SEEN_WITHIN_MS_MAX,
+        };
+        let lifetimes = self.by_rfcs().map(|it| LifetimeError { least: LIFETIME_S_MIN, ..it });
+        let mut all = lifetimes.into_iter().chain([seen]);
+        all.find(|it| !(it.least..=it.most).contains(&it.found)).map_or(Ok(()), Err)
+    }
+
+    /// Returns each lifetime with the range that the RFCs allow.
+    fn by_rfcs(&self) -> [LifetimeError; 5] {
+        let range = |key, found, least| LifetimeError { key, found, least, most: TTL_MAX_S };
+        [
+            range("udp_s", self.udp_s, UDP_S_MIN),
+            range("dns_s", self.dns_s, DNS_S_MIN),
+            range("tcp_established_s", self.tcp_established_s, TCP_ESTABLISHED_S_MIN),
+            range("tcp_transitory_s", self.tcp_transitory_s, TCP_TRANSITORY_S_MIN),
+            range("icmp_s", self.icmp_s, ICMP_S_MIN),
+        ]
+    }
+
+    /// Returns the lifetimes that are shorter than the RFCs allow.
+    #[doc(hidden)]
+    pub fn below_rfcs(&self) -> impl Iterator<Item = LifetimeError> {
+        self.by_rfcs().into_iter().filter(|it| it.found < it.least)
     }
 
     /// Returns the lifetime for a protocol without phases, or for state that does not track them.
@@ -133,16 +150,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_below_an_rfc_minimum_are_refused() {
+    fn values_below_an_rfc_minimum_cause_a_warning() {
         let good = Timeouts::default();
-        assert!(good.check().is_ok());
-        assert!(Timeouts { udp_s: 120, ..good }.check().is_ok());
+        assert_eq!(Timeouts { udp_s: 120, ..good }.below_rfcs().count(), 0);
         let rows = [
             (Timeouts { udp_s: 119, ..good }, "udp_s is 119; it must be 120 to 1048575"),
             (Timeouts { dns_s: 9, ..good }, "dns_s is 9; it must be 10 to 1048575"),
             (Timeouts { tcp_established_s: 7439, ..good }, "tcp_established_s is 7439"),
             (Timeouts { tcp_transitory_s: 239, ..good }, "tcp_transitory_s is 239"),
             (Timeouts { icmp_s: 59, ..good }, "icmp_s is 59"),
+        ];
+        for (timeouts, message) in rows {
+            assert!(timeouts.check().is_ok());
+            let warnings: Vec<_> = timeouts.below_rfcs().map(|it| it.to_string()).collect();
+            assert!(matches!(&warnings[..], [one] if one.contains(message)), "{warnings:?}");
+        }
+    }
+
+    #[test]
+    fn values_beyond_the_limits_are_refused() {
+        let good = Timeouts::default();
+        let rows = [
+            (Timeouts { udp_s: 2, ..good }, "udp_s is 2; it must be 3 to 1048575"),
             (Timeouts { udp_s: 1 << 20, ..good }, "udp_s is 1048576"),
             (Timeouts { seen_within_ms: 999, ..good }, "seen_within_ms is 999"),
         ];

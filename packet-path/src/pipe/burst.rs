@@ -24,9 +24,9 @@ use crate::pipe::flow_cache::NO_LINE;
 use crate::pipe::flow_order::stateless_key;
 use crate::pipe::fragments::Work;
 use crate::pipe::parking::Arrived;
-use crate::pipe::walk::{Counted, Progress, Start, Stop, walk};
+use crate::pipe::walk::{AssumedAbsent, Counted, Progress, Start, Stop, take_answer, walk};
 use crate::pipe::{CacheTag, Output, Pipe, Stages};
-use crate::state_access::{ReadAnswer, StateAccess};
+use crate::state_access::StateAccess;
 use crate::tail::TailSize;
 use crate::verdict::DropReason;
 use nearstate_placement::FlowTuple;
@@ -260,7 +260,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                         .settings
                         .allows_drop(self.lanes.lanes[at + taken].slot, reason) =>
                 {
-                    decided.stopped = Some(Progress::Stopped(Stop::SettingsUnchecked));
+                    decided.stopped = Some(Progress::Stopped(Stop::Unchecked));
                     break;
                 }
                 Progress::Decided { verdict, valid_until } => {
@@ -300,7 +300,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let mut read_log = ReadLog::new(lookup.is_plain);
         let start =
             Start { packet: &mut packet, stage: lane.first_stage, key: first.as_ref(), decisions };
-        let progress = walk(chain, now, start, changes, |key, purpose, into| {
+        let deferral = self.deferral.begin(chain.steered(), counters);
+        let mut assumed = AssumedAbsent::default();
+        let progress = walk(chain, now, start, changes, deferral, |key, purpose, into| {
             if core::mem::take(&mut is_first) {
                 if first.is_none() {
                     found_first = Some(*key);
@@ -310,25 +312,23 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 }
             }
             let wanted = (key, hash.take().unwrap_or(KeyHash::UNKNOWN));
+            if assumed.takes(access, now, parsed.transport, *slot, key) {
+                return Ok((false, Time(u64::MAX)));
+            }
             let answer = if purpose.keeps_alive {
                 let seen = (now, counted.tally(purpose, tail.tally(frame)));
                 access.read_seen(seen, (token, *slot), wanted, into)
             } else {
                 access.read(now, (token, *slot), wanted, into)
             };
-            match answer {
-                ReadAnswer::Here { found, access, valid_until } => {
-                    counters.add_accesses(access, 1);
-                    if found {
-                        counted.note(purpose);
-                    }
-                    read_log.note(key, found.then(|| into.stamp()), purpose);
-                    Ok((found, valid_until))
-                }
-                ReadAnswer::Later => Err(Stop::ReadPending(*key)),
-                ReadAnswer::Unavailable => Err(Stop::Unavailable),
+            let (found, valid_until) = take_answer(answer, key, counters)?;
+            if found {
+                counted.note(purpose);
             }
+            read_log.note(key, found.then(|| into.stamp()), purpose);
+            Ok((found, valid_until))
         });
+        let progress = assumed.check(progress, *slot, changes);
         if is_first && !flow_order.is_empty() {
             let key = stateless_key(tenant, &packet.parsed.tuple);
             if flow_order.is_claimed(&key) {
@@ -483,7 +483,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                     self.buffers.park(lane, place);
                 }
                 match progress {
-                    None | Some(Progress::Stopped(Stop::SettingsUnchecked)) => {
+                    None | Some(Progress::Stopped(Stop::Unchecked)) => {
                         self.resume(now, place, out);
                     }
                     Some(progress) => {

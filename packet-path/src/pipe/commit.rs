@@ -1,5 +1,7 @@
 //! Sends the changes of a parked packet to the store, and claims their keys.
 
+use crate::functions::nat::nat44::by_address;
+use crate::packet::headers::tcp::Segment;
 use crate::packet::parsed::Transport;
 use crate::pipe::extension::Position;
 use crate::pipe::flow_order::FIRST_KEYS;
@@ -45,21 +47,37 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Requests the first mapping that no other host has. Returns `None` if the packet stays
     /// parked.
     pub(super) fn choose(&mut self, now: Time, place: u32) -> Option<End> {
-        let tuple = self.parking.get_mut(place).arrived.parsed.tuple;
-        for number in 0.. {
-            let Some(candidate) = self.tenant_at(place).chain.candidate(&tuple, number) else {
+        let Parked { arrived, transactions, ports_tried, .. } = self.parking.get(place);
+        let tuple = arrived.parsed.tuple;
+        let slot = arrived.slot;
+        // Most ports are free, and the transaction checks it. After a conflict the packet reads.
+        let may_assume = *transactions == 0 && tuple.has_ports();
+        for number in *ports_tried..u8::MAX {
+            let Some(candidate) = self.tenant_at(place).chain.candidate(&tuple, number.into())
+            else {
                 break;
             };
-            match self.read_record(now, place, candidate.rival()) {
-                Ok((Some(_), _)) => {}
-                Ok((None, _)) => {
+            let rival = candidate.rival();
+            let is_free = match may_assume && self.access.probably_lacks(now, slot, rival, true) {
+                true => Ok(true),
+                false => self.read_record(now, place, rival).map(|(entry, _)| entry.is_none()),
+            };
+            match is_free {
+                // Further answers would displace those of the earlier candidates.
+                Ok(false) if self.parking.answers_mut(place).is_nearly_full() => {
+                    self.parking.get_mut(place).ports_tried = number + 1;
+                    self.parking.answers_mut(place).clear();
+                    return self.retry_later(now, place);
+                }
+                Ok(false) => {}
+                Ok(true) => {
                     candidate.ask(&mut self.changes);
                     return self.commit(now, place);
                 }
                 Err(stop) => return self.wait_or_commit(now, place, Progress::Stopped(stop)),
             }
         }
-        Some(End::Drop(DropReason::AddressTaken))
+        Some(End::Drop(by_address::all_taken(&tuple)))
     }
 
     /// Sends the requested changes as a transaction, if the pipe's settings are the newest ones.
@@ -75,6 +93,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
         if self.is_extended_at(place) {
             self.buffers.pass(Position::Parked(place)).is_submitted = true;
+        }
+        if let Transport::Tcp { flags } = self.parking.get(place).arrived.parsed.transport
+            && Segment::of(flags) == Segment::Syn
+        {
+            self.tag_entries(now, place);
         }
         let end = self.submit(now, place);
         if self.tenants.are_marked {
@@ -100,7 +123,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     ) -> Option<End> {
         let token = self.parking.token_of(place);
         let parked = self.parking.get_mut(place);
-        let extension = self.tenants.of(&parked.arrived.frame).extension.as_ref();
+        let tenant = self.tenants.of(&parked.arrived.frame);
+        let extension = tenant.extension.as_ref();
+        if let Some(steered) = tenant.chain.steered() {
+            steered.chain().shorten_lifetimes(&mut self.changes);
+        }
         if parked.transactions >= parked.arrived.work.transactions_max(extension.is_some()) {
             return Some(End::Drop(DropReason::Contention));
         }

@@ -6,7 +6,8 @@
 //! and the chain decides on each. They leave after a check that all leases were still valid. A
 //! packet leaves the burst and is *parked* (`parking`) if it must wait: for a change of state, for
 //! a read at another node, or for an earlier packet of its flow. Answers and deadlines resume it
-//! (`resume`). Packets of a flow stay in order (`flow_order`).
+//! (`resume`). Packets of a flow stay in order (`flow_order`). Most changes of a TCP
+//! connection's phase let no packet wait (`deferral`).
 //!
 //! A packet from inside to one of the chain's own addresses is a hairpin: after the chain has
 //! processed it as an outbound packet, the pipe processes it again as if from outside. A fragment
@@ -31,6 +32,7 @@ mod burst;
 pub mod cached_flow;
 mod chain_update;
 mod commit;
+mod deferral;
 mod detours;
 pub mod driver;
 pub mod drop_log;
@@ -80,6 +82,7 @@ use crate::frame::{BURST_MAX, Frame};
 use crate::kernel_path::FlowWriter;
 use crate::nf::Changes;
 use crate::pipe::burst::Lanes;
+use crate::pipe::deferral::Deferral;
 use crate::pipe::extension::PassBuffers;
 use crate::pipe::flow_cache::FlowCache;
 use crate::pipe::flow_order::FlowOrder;
@@ -232,6 +235,7 @@ pub struct Pipe<S, C = SteeredChain> {
     /// The flow of the current parked packet, if the chain has translated it.
     translated: Option<FlowTuple>,
     parking: Parking,
+    deferral: Deferral,
     flow_order: FlowOrder,
     /// Parked packets that can be processed now.
     ready: VecDeque<u32>,
@@ -275,6 +279,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             changes: Changes::default(),
             translated: None,
             parking: Parking::new(places),
+            deferral: Deferral::new(&settings),
             flow_order: FlowOrder::new(places, settings.seed),
             ready: VecDeque::with_capacity(places),
             // Room for the hairpins of a burst and of all parked packets.
@@ -343,7 +348,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
         let retries = self.retries.iter().filter_map(|queue| queue.front().map(|(at, _)| *at));
-        retries.chain(self.early.next_deadline()).chain(self.sweep_at).min()
+        let others = self.sweep_at.into_iter().chain(self.deferral.next_deadline());
+        retries.chain(self.early.next_deadline()).chain(others).min()
     }
 
     /// Processes everything that is due.
@@ -358,6 +364,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
         if self.sweep_at.is_some_and(|at| at <= now) {
             self.sweep(now, out);
+        }
+        if self.deferral.next_deadline().is_some_and(|at| at <= now) {
+            self.settle_due(now);
         }
     }
 

@@ -93,6 +93,8 @@ pub(super) struct Parked {
     pub(super) phase: Phase,
     /// Number of transactions sent for the packet.
     pub(super) transactions: u8,
+    /// Number of external ports that were taken, and that the packet does not try again.
+    pub(super) ports_tried: u8,
     /// Number of retries.
     pub(super) tries: u16,
     /// Number of packets parked before the pending read was requested.
@@ -138,6 +140,11 @@ impl Answers<'_> {
     #[inline]
     pub(super) const fn clear(&mut self) {
         *self.count = 0;
+    }
+
+    /// Whether only the answers of one read and of the marker have room.
+    pub(super) const fn is_nearly_full(&self) -> bool {
+        *self.count as usize + 2 >= ANSWERS_MAX
     }
 
     #[inline]
@@ -441,6 +448,7 @@ mod tests {
             number: 0,
             phase: Phase::Waiting,
             transactions: 0,
+            ports_tried: 0,
             tries: 0,
             parked_before: 0,
         };

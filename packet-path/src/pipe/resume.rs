@@ -16,7 +16,7 @@ use crate::pipe::extension::{Ending, Position};
 use crate::pipe::fragments::{self, FragmentInfo, Work};
 use crate::pipe::parking::{Answer, Arrived, FlowCount, Parked, Phase};
 use crate::pipe::settings_check::{DropCheck, MarkerNeed};
-use crate::pipe::walk::{Progress, Start, Stop, walk};
+use crate::pipe::walk::{Progress, Start, Stop, take_answer, walk};
 use crate::pipe::{
     End, GIVE_UP_NS, LEASES_OVER_MAX, Output, Pipe, QUICK_TRIES, QUICK_TRY_NS, SLOW_TRY_NS,
     SWEEP_NS, Stages,
@@ -40,6 +40,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let end = match progress {
             _ if self.lacks_route(place, &progress, out) => Some(End::Drop(DropReason::NoRoute)),
             Progress::Changes => self.commit(now, place),
+            Progress::IfAbsent { is_choice } => {
+                let progress = if is_choice { Progress::Choice } else { Progress::Changes };
+                // A quota or a lack of ports must not drop a packet of a flow that exists.
+                match self.wait_or_commit(now, place, progress) {
+                    Some(_) => return self.resume(now, place, out),
+                    None => None,
+                }
+            }
             progress => self.wait_or_commit(now, place, progress),
         };
         if let Some(end) = end {
@@ -82,6 +90,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             number: 0,
             phase: Phase::Waiting,
             transactions: 0,
+            ports_tried: 0,
             tries: 0,
             flow: FlowCount::Unasked,
             parked_before,
@@ -173,7 +182,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         out: &mut impl Output,
     ) {
         let Some(place) = self.parking.find(token) else {
-            return self.counters.add(Event::StaleCompletions, 1);
+            return self.on_record_read(now, token, answer);
         };
         let parked = self.parking.get_mut(place);
         let Phase::Reading(key) = parked.phase else {
@@ -202,7 +211,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let place = self.parking.find(token);
         let is_committing = |phase| matches!(phase, Phase::Committing { .. });
         let Some(place) = place.filter(|at| is_committing(self.parking.get_mut(*at).phase)) else {
-            return self.counters.add(Event::StaleCompletions, 1);
+            return self.on_record_outcome(now, token, outcome);
         };
         if self.tenants.are_marked {
             self.meter_flow(place, matches!(outcome, Ok(Outcome::Committed(_))));
@@ -396,7 +405,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             None => (chain.first_key(&packet), KeyHash::UNKNOWN),
         };
         let start = Start { packet: &mut packet, stage, key: first.as_ref(), decisions };
-        walk(chain, now, start, changes, |key, purpose, into| {
+        let deferral = self.deferral.begin(chain.steered(), counters);
+        walk(chain, now, start, changes, deferral, |key, purpose, into| {
             if first_key.is_none() {
                 *first_key = Some(*key);
                 if flow_order.is_claimed(key) {
@@ -419,19 +429,11 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 access.read(now, (token, slot), wanted, into)
             };
             match answer {
-                ReadAnswer::Here { found, access, valid_until } => {
-                    counters.add_accesses(access, 1);
-                    if found {
-                        counted.note(purpose);
-                    }
-                    Ok((found, valid_until))
-                }
-                ReadAnswer::Later => {
-                    *parked_before = parked_total;
-                    Err(Stop::ReadPending(*key))
-                }
-                ReadAnswer::Unavailable => Err(Stop::Unavailable),
+                ReadAnswer::Here { found: true, .. } => counted.note(purpose),
+                ReadAnswer::Later => *parked_before = parked_total,
+                _ => {}
             }
+            take_answer(answer, key, counters)
         })
     }
 
@@ -466,7 +468,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             }
             Progress::Stopped(Stop::Unavailable) => self.retry_later(now, place),
             Progress::Stopped(Stop::FirstFragmentMissing) => self.wait_for_first(now, place),
-            Progress::Stopped(Stop::Fragment | Stop::SettingsUnchecked) => {
+            Progress::Stopped(Stop::Fragment | Stop::Unchecked) | Progress::IfAbsent { .. } => {
                 unreachable!("only a burst stops so")
             }
             Progress::Changes => self.commit(now, place),

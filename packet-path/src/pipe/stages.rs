@@ -106,7 +106,7 @@ pub trait Stages {
         None
     }
 
-    /// Returns a possible mapping for a flow without ports. `number` counts from 0. The caller asks
+    /// Returns a possible mapping for a new flow. `number` counts from 0. The caller asks
     /// for the next number if a mapping is taken.
     #[inline]
     fn candidate(&self, _tuple: &FlowTuple, _number: usize) -> Option<Candidate> {

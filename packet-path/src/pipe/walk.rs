@@ -5,9 +5,16 @@
 //! **Invariant:** A packet is counted once at each entry that it keeps alive, however often it is
 //! processed. Test: `delays_do_not_change_the_verdicts`.
 
+mod assumed;
+
+pub(super) use assumed::AssumedAbsent;
+
+use crate::counters::Counters;
 use crate::nf::decisions::Decisions;
 use crate::nf::{Changes, NetworkFunction, Packet};
+use crate::pipe::deferral::DeferralPass;
 use crate::pipe::{STAGES_MAX, Stages};
+use crate::state_access::ReadAnswer;
 use crate::verdict::{DropReason, Verdict};
 use core::cmp::Ordering;
 use nearstate_store::{Entry, Key, Tally, Time};
@@ -24,6 +31,8 @@ pub(super) enum Progress {
     },
     /// The packet requests changes, which are in `changes`.
     Changes,
+    /// It requests changes or a choice, if the entries that this node lacks are absent.
+    IfAbsent { is_choice: bool },
     /// One function of the interface requests a transaction of its own, which is in `changes`.
     OwnChanges,
     /// The packet requests one of several mappings, in addition to the changes.
@@ -47,8 +56,8 @@ pub(super) enum Stop {
     FirstFragmentMissing,
     /// More fragments of the datagram may follow in this burst.
     BurstNotOver,
-    /// The packet is to be dropped because of the settings, and its slot may have newer ones.
-    SettingsUnchecked,
+    /// The result of a burst rests on an assumed absence, or on settings that may be outdated.
+    Unchecked,
 }
 
 /// The purpose of a read.
@@ -96,6 +105,7 @@ pub(super) fn walk<C: Stages>(
     now: Time,
     Start { packet, stage: first_stage, key: first, decisions }: Start<'_, '_>,
     changes: &mut Changes,
+    mut deferral: DeferralPass<'_>,
     mut read: impl FnMut(&Key, Purpose, &mut Entry) -> Result<(bool, Time), Stop>,
 ) -> Progress {
     changes.clear();
@@ -120,6 +130,9 @@ pub(super) fn walk<C: Stages>(
                 match read(key, Purpose { stage, keeps_alive }, &mut entry) {
                     Ok((found, until)) => {
                         valid_until = valid_until.min(until);
+                        if found {
+                            deferral.show(packet, key, &mut entry, true);
+                        }
                         found
                     }
                     Err(stop) => {
@@ -142,9 +155,26 @@ pub(super) fn walk<C: Stages>(
             }
         }
     }
-    if changes.is_empty() {
+    if changes.is_empty() && deferral.lets_leave(now, changes) {
         Progress::Decided { verdict: Ok(()), valid_until }
     } else {
         Progress::Changes
+    }
+}
+
+/// Counts a completed read. Returns whether its entry exists, and when its lease ends.
+#[inline(always)]
+pub(super) fn take_answer(
+    answer: ReadAnswer,
+    key: &Key,
+    counters: &Counters,
+) -> Result<(bool, Time), Stop> {
+    match answer {
+        ReadAnswer::Here { found, access, valid_until } => {
+            counters.add_accesses(access, 1);
+            Ok((found, valid_until))
+        }
+        ReadAnswer::Later => Err(Stop::ReadPending(*key)),
+        ReadAnswer::Unavailable => Err(Stop::Unavailable),
     }
 }

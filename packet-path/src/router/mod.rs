@@ -323,7 +323,7 @@ fn return_hop(frame: &mut Frame) {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn destination(frame: &Frame) -> Address {
     let bytes = &frame.as_slice()[IP_AT..];
     if EthernetFrame::new_unchecked(frame.as_slice()).ether_type() == ethernet::TYPE_IPV4 {

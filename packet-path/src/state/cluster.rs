@@ -278,6 +278,19 @@ impl StateAccess for ClusterAccess {
         }
     }
 
+    #[inline]
+    fn probably_lacks(&self, now: Time, slot: SlotId, key: &Key, is_syn: bool) -> bool {
+        let shard = self.shard_of(slot);
+        let local = self.local.get(usize::from(shard.0)).and_then(Option::as_ref);
+        if local.is_some_and(|local| now < local.lease.until())
+            || self.remote.mapped(shard).is_some_and(|table| is_current(table, now))
+        {
+            return false;
+        }
+        let replica = local.map(|it| &it.reader).filter(|it| now < it.replica_lease_end());
+        replica.map_or(is_syn, |replica| replica.lacks_as_follower(key))
+    }
+
     fn spot(&self, key: &Key, stamp: u64) -> Option<Spot> {
         let shard = self.shard_of(Spot { cell: 0, stamp }.slot());
         match self.probable_table(shard) {

@@ -12,13 +12,17 @@
 use crate::steering::flow::{FlowKey, FlowTuple, Side};
 use crate::steering::service_map::{Balanced, ServiceMap};
 use crate::steering::static_map::StaticMap;
-use nearstate_store::{Address, Endpoint, PoolSpec, SlotId, TenantId};
+use nearstate_store::{Address, Endpoint, PoolId, PoolSpec, SlotId, TenantId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// Largest number of slots of a cluster.
 pub const SLOTS_MAX: u32 = 65_536;
 const _: () = assert!(SLOTS_MAX as usize == crate::limits::SLOTS_MAX);
+
+/// The slots over which the connections to one remote host spread, if each has a mapping. With
+/// more, a slot would have too few ports for that host.
+const SLOTS_OF_REMOTE: u32 = 64;
 
 /// Which part of a packet decides its slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +65,9 @@ pub struct Steering {
     static_map: StaticMap,
     /// Exceptions from the affinity, for a load balancer beside a NAT or with source NAT.
     service_map: Option<Arc<ServiceMap>>,
+    /// The NAT with a mapping for each connection, which is another exception.
+    connections_of: Option<PoolId>,
+    has_exceptions: bool,
     /// The bits of an IPv6 address that identify the subscriber. All packets of a subscriber have
     /// one slot.
     subscriber_mask: [u32; 4],
@@ -86,6 +93,8 @@ impl Steering {
             pools,
             static_map,
             service_map: None,
+            connections_of: None,
+            has_exceptions: false,
             subscriber_mask,
         }
     }
@@ -105,7 +114,34 @@ impl Steering {
     /// Sets the endpoints of a load balancer that the affinity alone does not serve.
     #[must_use]
     pub fn with_service_map(self, service_map: Option<Arc<ServiceMap>>) -> Self {
-        Self { service_map, ..self }
+        let has_exceptions = service_map.is_some() || self.connections_of.is_some();
+        Self { service_map, has_exceptions, ..self }
+    }
+
+    /// Sets the NAT with a mapping for each connection. The remote host and six bits of the other
+    /// end's port then decide the slot of an IPv4 flow. That NAT keeps these bits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_connections_of(self, connections_of: Option<PoolId>) -> Self {
+        let has_exceptions = self.service_map.is_some() || connections_of.is_some();
+        Self { connections_of, has_exceptions, ..self }
+    }
+
+    /// The NAT of [`Steering::with_connections_of`].
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn connections_of(&self) -> Option<PoolId> {
+        self.connections_of
+    }
+
+    /// Returns a port with which a connection has the same slot as with `own`. Consecutive numbers
+    /// give all such ports.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn port_like(&self, own: u16, number: u16) -> u16 {
+        let slots = self.slots.min(SLOTS_OF_REMOTE) as u16;
+        (number & !1).wrapping_mul(slots) | own & (slots - 1) << 1 | number & 1
     }
 
     /// The endpoints of [`Steering::with_service_map`].
@@ -159,10 +195,11 @@ impl Steering {
     #[must_use]
     #[inline(always)]
     pub fn slot(&self, tenant: TenantId, side: Side, tuple: &FlowTuple) -> SlotId {
-        match &self.service_map {
-            None => self.slot_by_affinity(tenant, side, tuple),
-            Some(map) => self.slot_in_branch(map.classify(side, tuple), tenant, side, tuple),
+        if !self.has_exceptions {
+            return self.slot_by_affinity(tenant, side, tuple);
         }
+        let balanced = self.service_map().and_then(|map| map.classify(side, tuple));
+        self.slot_in_branch(balanced, tenant, side, tuple)
     }
 
     /// The slot of a packet that belongs to the load balancer for this reason, or else to the NAT.
@@ -177,10 +214,31 @@ impl Steering {
     ) -> SlotId {
         let outer = if side == Side::Inside { &tuple.destination } else { &tuple.source };
         match balanced {
-            None => self.slot_by_affinity(tenant, side, tuple),
+            None => match self.connections_of.and_then(|nat| self.near_port(nat, side, tuple)) {
+                Some(port) => {
+                    // Linux gives its outgoing connections only even ports.
+                    let step = u32::from(port >> 1) % SLOTS_OF_REMOTE;
+                    self.mask(u32::from(self.slot_of_host(tenant, &outer.address).0) + step)
+                }
+                None => self.slot_by_affinity(tenant, side, tuple),
+            },
             Some(Balanced::SourcePort) => self.mask(outer.port.into()),
             Some(_) => self.slot_of_endpoint(tenant, tuple.protocol, outer),
         }
+    }
+
+    /// Returns the inside or external port of an IPv4 flow, unless the flow belongs to a NAT64.
+    fn near_port(&self, nat: PoolId, side: Side, tuple: &FlowTuple) -> Option<u16> {
+        let to = tuple.destination.ipv4().filter(|_| tuple.has_ports())?;
+        if side == Side::Inside {
+            return Some(tuple.source.port);
+        }
+        if let Some(inside) = self.static_map.inside_of(tuple.protocol, &tuple.destination) {
+            return inside.ipv4().map(|_| inside.port);
+        }
+        let port = tuple.destination.port;
+        let mut others = self.pools.iter().filter(|pool| pool.nat() != nat && pool.holds(to));
+        (!others.any(|pool| port == 0 || pool.slot_of(to, port).is_some())).then_some(port)
     }
 
     #[inline(always)]

@@ -93,6 +93,11 @@ impl Cluster {
         let now = self.simulation.now;
         let hosts = self.simulation.hosts.iter();
         let mut open: Vec<_> = hosts.filter_map(|it| Some((it.id, it.interface(now)?))).collect();
+        if let Some(talk) = self.play.as_ref().and_then(|play| play.steady_talk_of(sent.tag))
+            && self.dice.below(ASTRAY_ONE_OF) > 0
+        {
+            return Some(open.swap_remove(talk.checked_rem(open.len())?));
+        }
         // A kernel path forwards only the flows of its own node's shards.
         if self.simulation.common.has_kernel_path()
             && self.dice.below(ASTRAY_ONE_OF) > 0

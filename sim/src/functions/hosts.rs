@@ -248,6 +248,11 @@ impl Play {
         self.hosts.packets[(tag - SCRIPTED.start) as usize].step.talk
     }
 
+    /// Returns the number of a packet's talk, if most packets of that talk go to one node.
+    pub(crate) fn steady_talk_of(&self, tag: u64) -> Option<usize> {
+        Some(self.talk_of(tag)).filter(|talk| self.script.keeps_node(*talk))
+    }
+
     /// Returns the tenant that must decide on a packet.
     pub(crate) fn tenant_of(&self, tag: u64) -> Tenant {
         self.hosts.packets[(tag - SCRIPTED.start) as usize].tenant

@@ -5,6 +5,7 @@
 
 mod balancer;
 mod branches;
+mod connections;
 mod coverage;
 mod ftp;
 mod guards;
@@ -25,6 +26,7 @@ use nearstate_store::{Entry, Key};
 /// All scenarios, sorted by name.
 const SCENARIOS: &[FunctionScenario] = &[
     FunctionScenario::of::<branches::Branched>("branches"),
+    FunctionScenario::of::<connections::Short<false>>("connections"),
     FunctionScenario::of::<ftp::Transfers>("ftp"),
     FunctionScenario::of::<signatures::Inspected>("ips"),
     FunctionScenario::of::<guards::Guarded>("limits"),
@@ -32,6 +34,7 @@ const SCENARIOS: &[FunctionScenario] = &[
     FunctionScenario::of::<meter::Metered>("meter"),
     FunctionScenario::of::<rate_limiter::Limited>("rate-limiter"),
     FunctionScenario::of::<rules::Listed>("rules"),
+    FunctionScenario::of::<connections::Short<true>>("server-nat"),
 ];
 
 /// The settings, packets and checks for one network function.
@@ -79,6 +82,11 @@ trait Script {
     /// Begins the talk with this number, from 0. About 500 begin during the faults, and more until
     /// the cluster has been healthy for a second.
     fn begin(&mut self, hosts: &mut Hosts, talk: usize);
+
+    /// Whether most packets of a talk go to one node, as behind a switch.
+    fn keeps_node(&self, _talk: usize) -> bool {
+        false
+    }
 
     /// Checks the first verdict on a packet, and sends the next packets of its talk.
     fn on_verdict(&mut self, hosts: &mut Hosts, verdict: &Verdict);

@@ -90,6 +90,10 @@ impl StateAccess for CheckedAccess {
         self.inner.saw(seen, slot, key);
     }
 
+    fn probably_lacks(&self, now: Time, slot: SlotId, key: &Key, is_syn: bool) -> bool {
+        self.inner.probably_lacks(now, slot, key, is_syn)
+    }
+
     fn spot(&self, key: &Key, stamp: u64) -> Option<Spot> {
         self.inner.spot(key, stamp)
     }

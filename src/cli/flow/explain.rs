@@ -39,6 +39,9 @@ pub(in crate::cli) async fn run(args: &ExplainArgs) -> CommandResult {
         println!("{:#}", to_json(&report));
     } else {
         print_report(&report);
+        if report.found.entries.is_empty() && flow.other.is_none() {
+            println!("a firewall, a balancer and a NAT for servers need both endpoints");
+        }
     }
     if !report.found.is_owned()
         && let Some(name) = args.flow.omitted_tenant(&client).await

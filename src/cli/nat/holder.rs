@@ -5,9 +5,8 @@ use crate::cli::report_text::{screen_width, success_if};
 use crate::cli::target::TargetOptions;
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
-use nearstate_control::{HolderQuery, HolderReport, HolderVerdict, NatHolder};
+use nearstate_control::{HolderQuery, HolderReport, HolderVerdict, NatHolder, RemoteEnd};
 use nearstate_text::{Align, TextTable};
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 /// The options of `nearstate nat who`.
@@ -33,9 +32,9 @@ pub(in crate::cli) struct HolderArgs {
     /// Only this protocol: tcp, udp, icmp, gre, esp, or a number
     #[arg(long, value_name = "NAME")]
     protocol: Option<String>,
-    /// The remote host, for a protocol without ports
-    #[arg(long, value_name = "ADDRESS")]
-    remote: Option<Ipv4Addr>,
+    /// The remote end, for a protocol without ports or a NAT with a mapping for each connection
+    #[arg(long, value_name = "ADDRESS[:PORT]")]
+    remote: Option<RemoteEnd>,
     /// Name only subscribers of this tenant
     #[arg(long, value_name = "NAME")]
     tenant: Option<String>,
@@ -49,7 +48,7 @@ pub(in crate::cli) struct HolderArgs {
 /// Runs the command.
 pub(super) async fn run(args: &HolderArgs) -> CommandResult {
     let query = HolderQuery::new(&args.endpoint, &args.at, args.margin)?;
-    let query = query.narrowed(args.protocol.as_deref(), args.remote)?;
+    let query = query.narrowed_to(args.protocol.as_deref(), args.remote)?;
     let client = args.target.client()?;
     let report = client.nat_holder(&query, args.tenant.as_deref()).await?;
     if report.holders.is_empty() {

@@ -77,6 +77,7 @@ fn line(mapping: &NatMapping) -> String {
     let mut line = format!("{:<5} {inside:<21} -> {external:<21}", Named(protocol));
     if let Some(remote) = mapping.remote {
         line += &format!("  with {remote}");
+        line.extend(mapping.remote_port.map(|port| format!(":{port}")));
     }
     if let Some((packets, bytes)) = packets.zip(bytes) {
         line += &format!("  packets {packets}, bytes {bytes}");

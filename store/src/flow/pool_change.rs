@@ -139,7 +139,7 @@ pub fn decode_pools(payload: &[u8]) -> Result<(u64, PoolSet), PayloadError> {
 fn obstacle(now: &[PoolSpec], next: &[PoolSpec], slots: u32) -> Option<PoolId> {
     let changed = now.iter().zip(next).find(|(old, new)| !old.may_become(new));
     let lost = now.get(next.len());
-    let foreign = next.iter().find(|pool| pool.slots() != slots);
+    let foreign = next.iter().find(|pool| !pool.fits(slots));
     changed.map(|(old, _)| old).or(lost).or(foreign).map(PoolSpec::id)
 }
 

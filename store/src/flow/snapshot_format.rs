@@ -356,7 +356,7 @@ pub(crate) fn read_specs(
     if version != version_for(&specs) && (version < LARGE_VERSION || specs.version() == 0) {
         return Err("pools of another version of the format");
     }
-    let fits = |spec: &PoolSpec| spec.slots() == slots;
+    let fits = |spec: &PoolSpec| spec.fits(slots);
     if specs.pools().iter().all(fits) { Ok(specs) } else { Err("pools for other slots") }
 }
 

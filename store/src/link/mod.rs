@@ -360,12 +360,20 @@ impl LinkContext {
             self.transport.begin(target, &Request::Transactions(shard.id, transactions))
         });
         let view = shard.view.clone();
+        let reads = shard.replica.reads.clone();
         Box::pin(async move {
             let outcomes = match answer(target, begun, timeout, &view).await {
                 Some(Response::Outcomes(outcomes)) => Ok(outcomes),
                 Some(Response::NotServed(refusal)) => Err(refusal.into()),
                 _ => Err(Undecided::Silence),
             };
+            let index = outcomes.iter().flatten().rev().find_map(|outcome| match outcome {
+                Outcome::Committed(index) => Some(*index),
+                _ => None,
+            });
+            if let Some((reads, index)) = reads.zip(index) {
+                reads.catch_up(index).await;
+            }
             Attempt::Transactions(group, outcomes)
         })
     }

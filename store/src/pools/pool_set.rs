@@ -101,7 +101,7 @@ impl PoolSet {
         if pools.len() > POOLS_MAX {
             return Err(PoolSetError::Pools(pools.len()));
         }
-        let slots = pools.first().map_or(0, PoolSpec::slots);
+        let slots = pools.iter().map(PoolSpec::slots).max().unwrap_or(0);
         let mut addresses = BTreeSet::new();
         for (at, pool) in pools.iter().enumerate() {
             let mut earlier = pools[..at].iter();
@@ -110,7 +110,7 @@ impl PoolSet {
                 true => true,
                 false => earlier.any(|first| first.id() == pool.nat() && is_alike(first, pool)),
             };
-            if !is_new || !fits || pool.slots() != slots {
+            if !is_new || !fits || !pool.fits(slots) {
                 return Err(PoolSetError::Unlike(pool.id()));
             }
             if pool.excluded().len() > RESERVED_BLOCKS_MAX {

@@ -107,6 +107,11 @@ pub struct PoolSpec {
     allotment: Option<Arc<Allotment>>,
 }
 
+/// The slots of a pool from which no transaction takes ports, from level 3 on. Shards keep it only
+/// for its closing addresses, so it does not limit their slots.
+#[doc(hidden)]
+pub const UNDIVIDED: u32 = 1;
+
 impl PoolSpec {
     /// Makes a pool with its blocks divided among `slots` slots.
     ///
@@ -312,7 +317,9 @@ impl PoolSpec {
     }
 
     /// Whether this port is in an excluded block.
-    pub(crate) fn is_reserved(&self, address: Ipv4Addr, port: u16) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_reserved(&self, address: Ipv4Addr, port: u16) -> bool {
         let is_excluded = |block: u32| self.excluded.binary_search(&block).is_ok();
         self.block_of(address, port).is_some_and(is_excluded)
     }
@@ -354,6 +361,11 @@ impl PoolSpec {
     #[must_use]
     pub const fn slots(&self) -> u32 {
         self.slots
+    }
+
+    /// Whether a cluster with so many slots can have this pool.
+    pub(crate) const fn fits(&self, slots: u32) -> bool {
+        self.slots == slots || self.slots == UNDIVIDED
     }
 
     /// Whether `later` has the same blocks for the same holders, so that it can replace this pool

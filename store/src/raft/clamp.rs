@@ -9,8 +9,9 @@
 
 use crate::host::lock::lock;
 use crate::mutant::AnyMutant;
-use crate::net::messages::{Append, Position};
+use crate::net::messages::{Append, Ballot, Position};
 use crate::types::NodeId;
+use core::cmp::min_by_key;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
@@ -23,6 +24,16 @@ struct ClampState {
     applied: Option<Position>,
     /// For each follower, the last lowered report that no later one will replace.
     owed: BTreeMap<NodeId, Append>,
+    sent: BTreeMap<NodeId, Sent>,
+}
+
+/// The furthest append to a follower.
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    ballot: Ballot,
+    end: Option<Position>,
+    /// The commit that the follower has got, or is owed.
+    commit: Option<Position>,
 }
 
 fn index_of(position: Option<Position>) -> Option<u64> {
@@ -43,14 +54,36 @@ impl Clamp {
         if state.owed.get(&to).is_some_and(is_replaced) {
             state.owed.remove(&to);
         }
+        let is_owed = index_of(end) <= index_of(commit);
+        let told =
+            if is_owed { end } else { min_by_key(commit, state.applied, |it| index_of(*it)) };
+        let sent = Sent { ballot: append.ballot, end, commit: told };
+        let known = state.sent.entry(to).or_insert(sent);
+        if known.ballot != sent.ballot || index_of(known.end) <= index_of(end) {
+            *known = sent;
+        }
         if index_of(commit) <= index_of(state.applied) || AnyMutant::NoClamp.is_present() {
             return;
         }
         append.commit = state.applied;
-        if index_of(state.applied) < index_of(end) && index_of(end) <= index_of(commit) {
+        if index_of(state.applied) < index_of(end) && is_owed {
             let report = Append { ballot: append.ballot, prev: end, entries: vec![], commit: end };
             state.owed.entry(to).or_insert(report);
         }
+    }
+
+    /// Returns a report of the applied position, if the follower has got that entry and no report.
+    pub(super) fn early_report(&self, to: NodeId) -> Option<Append> {
+        let mut state = lock(&self.0);
+        let applied = state.applied;
+        let sent = state.sent.get_mut(&to)?;
+        let is_news = index_of(sent.commit) < index_of(applied)
+            && index_of(applied) <= index_of(sent.end)
+            && applied?.term == sent.ballot.term;
+        is_news.then(|| {
+            sent.commit = applied;
+            Append { ballot: sent.ballot, prev: applied, entries: vec![], commit: applied }
+        })
     }
 
     /// Notes an applied entry. Returns the reports that are now due.
@@ -65,7 +98,6 @@ impl Clamp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::messages::Ballot;
 
     const FOLLOWER: NodeId = NodeId(2);
 
@@ -81,6 +113,23 @@ mod tests {
     fn lowered(clamp: &Clamp, mut append: Append) -> Append {
         clamp.lower(FOLLOWER, &mut append);
         append
+    }
+
+    #[test]
+    fn an_early_report_follows_the_entry_and_its_apply_and_comes_once() {
+        let clamp = Clamp::default();
+        clamp.note_applied(at(4));
+        assert_eq!(clamp.early_report(FOLLOWER), None);
+        lowered(&clamp, report(5, 4));
+        assert_eq!(clamp.early_report(FOLLOWER), None, "the owner has not applied the entry");
+        clamp.note_applied(at(5));
+        assert_eq!(clamp.early_report(FOLLOWER), Some(report(5, 5)));
+        assert_eq!(clamp.early_report(FOLLOWER), None);
+        clamp.note_applied(at(6));
+        assert_eq!(clamp.early_report(FOLLOWER), None, "the follower has not got the entry");
+        lowered(&clamp, report(8, 6));
+        clamp.note_applied(Position { term: 2, index: 7 });
+        assert_eq!(clamp.early_report(FOLLOWER), None, "another leader has written the entry");
     }
 
     #[test]

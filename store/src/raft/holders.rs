@@ -238,6 +238,10 @@ impl Holders {
         self.unreported_until
     }
 
+    pub(super) fn is_holder(&self, node: NodeId, now: Time) -> bool {
+        self.followers.get(&node).is_some_and(|follower| now < follower.lease_end)
+    }
+
     /// Returns the nodes with a lease.
     pub(crate) fn holders(&self, now: Time) -> Vec<NodeId> {
         self.followers.iter().filter(|(_, it)| now < it.lease_end).map(|(node, _)| *node).collect()

@@ -318,7 +318,7 @@ impl Replica {
         if !append.entries.is_empty() && self.refuses_writes() {
             return Err(NotServed::DiskFull);
         }
-        self.reads.iter().for_each(|reads| reads.before_appending(&append.entries));
+        self.reads.iter().for_each(|reads| reads.before_appending(&append));
         let request = convert::append_request(append).ok_or(NotServed::Malformed)?;
         for entry in &request.entries {
             if let EntryPayload::Normal(payload) = &entry.payload {

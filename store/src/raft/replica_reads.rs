@@ -15,10 +15,14 @@ use crate::net::messages::{Append, Appended, EntryBody, LogEntry, Position, Requ
 use crate::net::transport::Transport;
 use crate::table::reader::TableReader;
 use crate::types::{LogIndex, NodeId, ShardId, Term, Time};
+use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::sync::{Arc, Mutex, MutexGuard};
-use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+/// Longest wait of an outcome for this follower's apply. The packet then reads at the owner.
+const APPLY_TIMEOUT: Duration = Duration::from_millis(2);
 
 /// See the module documentation.
 pub(crate) struct ReplicaReads {
@@ -29,6 +33,9 @@ pub(crate) struct ReplicaReads {
     holders: Mutex<Holders>,
     /// Signals an answer of a follower while a change waits at the gate.
     answered: Notify,
+    /// At a follower: the index of the last commit that its leader has reported.
+    reported: AtomicU64,
+    applied: watch::Sender<u64>,
 }
 
 /// An append on its way to a follower.
@@ -66,8 +73,8 @@ impl ReplicaReads {
         lease_ms: u64,
     ) -> Arc<Self> {
         let holders = Mutex::new(Holders::new(lease_ms));
-        let (clamp, answered) = Default::default();
-        Arc::new(Self { shard, table, transport, clamp, holders, answered })
+        let (clamp, answered, reported, applied) = Default::default();
+        Arc::new(Self { shard, table, transport, clamp, holders, answered, reported, applied })
     }
 
     pub(crate) fn holders(&self) -> MutexGuard<'_, Holders> {
@@ -84,7 +91,9 @@ impl ReplicaReads {
     }
 
     /// Notes the changes in received entries, before this follower acknowledges them.
-    pub(super) fn before_appending(self: &Arc<Self>, entries: &[LogEntry]) {
+    pub(super) fn before_appending(self: &Arc<Self>, append: &Append) {
+        let Append { entries, commit, .. } = append;
+        self.reported.fetch_max(commit.map_or(0, |at| at.index), Ordering::Relaxed);
         if entries.is_empty() {
             return;
         }
@@ -143,9 +152,33 @@ impl ReplicaReads {
         }
     }
 
+    /// Reports the applied entries to a holder ahead of their outcomes, so that its packets find
+    /// them in its replica. The answer extends no lease, because the library never sees it.
+    pub(crate) fn report_early(&self, to: NodeId) {
+        let is_holder = self.holders().is_holder(to, boot_now());
+        if let Some(report) = is_holder.then(|| self.clamp.early_report(to)).flatten() {
+            drop(self.transport.begin(to, &Request::Append(self.shard, report)));
+        }
+    }
+
+    /// Waits for a moment if this holder is about to apply an entry.
+    pub(crate) async fn catch_up(&self, LogIndex(index): LogIndex) {
+        if index <= self.reported.load(Ordering::Relaxed)
+            && boot_now() < self.table.replica_lease_end()
+        {
+            let mut applied = self.applied.subscribe();
+            drop(timeout(APPLY_TIMEOUT, applied.wait_for(|applied| *applied >= index)).await);
+        }
+    }
+
     /// Follows an applied entry or an installed snapshot.
     pub(super) fn after_applying(&self, applied: Position) {
         self.table.note_applied(LogIndex(applied.index));
+        let is_awaited = self.applied.receiver_count() > 0;
+        self.applied.send_if_modified(|index| {
+            *index = applied.index;
+            is_awaited
+        });
         for (to, report) in self.clamp.note_applied(applied) {
             // If this one is lost, the next heartbeat of the library has the commit too.
             drop(self.transport.begin(to, &Request::Append(self.shard, report)));

@@ -72,9 +72,24 @@ impl Store {
     /// Starts a feed of the holdings in this node's replica, in place of an earlier one. `kind` is
     /// that of the entries which map protocols without ports.
     pub async fn follow_holdings(&self, shard: ShardId, kind: u8) -> Option<HoldingFeed> {
+        self.follow_holdings_and_connections(shard, kind, 0).await
+    }
+
+    /// Does the same, and also follows the entries of a second kind that have two endpoints.
+    #[doc(hidden)]
+    pub async fn follow_holdings_and_connections(
+        &self,
+        shard: ShardId,
+        kind: u8,
+        connection_kind: u8,
+    ) -> Option<HoldingFeed> {
         let replica = &self.shards.get(&shard)?.replica;
         replica
-            .inspect(move |machine| Some(machine.flows()?.follow_holdings(kind, wall_ms)))
+            .inspect(move |machine| {
+                let flows = machine.flows()?;
+                flows.follow_connections(connection_kind);
+                Some(flows.follow_holdings(kind, wall_ms))
+            })
             .await?
             .1
     }

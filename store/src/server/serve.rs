@@ -173,7 +173,7 @@ impl Server {
             Request::Propose(_, payload) => Box::pin(propose(shard, payload)),
             Request::Transactions(_, transactions) => {
                 let wait = shard.wait_for_writes(transactions.slots());
-                let ask = CommitRequest { transactions, route: Route::Remote(answer) };
+                let ask = CommitRequest { transactions, route: Route::Remote(from, answer) };
                 after(wait, shard, |shard| shard.submit(ask));
                 return Ok(None);
             }

@@ -17,7 +17,7 @@ use crate::payload::Reply;
 use crate::raft::WriteError;
 use crate::shard::Shard;
 use crate::transaction::Outcome;
-use crate::types::{LogIndex, Term};
+use crate::types::{LogIndex, NodeId, Term};
 use core::sync::atomic::Ordering;
 use core::time::Duration;
 use futures::StreamExt;
@@ -39,7 +39,7 @@ pub(crate) struct CommitRequest {
 /// The receiver of the outcomes.
 pub(crate) enum Route {
     Local(oneshot::Sender<Result<Vec<Outcome>, NotServed>>),
-    Remote(Responder),
+    Remote(NodeId, Responder),
 }
 
 impl Route {
@@ -47,7 +47,7 @@ impl Route {
         match self {
             // The caller may have stopped waiting.
             Self::Local(sender) => drop(sender.send(result)),
-            Self::Remote(answer) => answer.send(&match result {
+            Self::Remote(_, answer) => answer.send(&match result {
                 Ok(outcomes) => Response::Outcomes(outcomes),
                 Err(reason) => Response::NotServed(reason),
             }),
@@ -142,6 +142,9 @@ impl Shard {
             Ok(Reply::Outcomes(outcomes)) if outcomes.len() == count => {
                 let mut outcomes = outcomes.into_iter();
                 for (count, route) in routes {
+                    if let (Route::Remote(from, _), Some(reads)) = (&route, &self.replica.reads) {
+                        reads.report_early(*from);
+                    }
                     route.answer(Ok(outcomes.by_ref().take(count).collect()));
                 }
                 return;

@@ -289,6 +289,13 @@ impl TableReader {
         }
     }
 
+    /// Whether this replica has no entry of a key. The owner may have one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_as_follower(&self, key: &Key) -> bool {
+        matches!(self.view().find_once(key, self.view().hash(key), false), Ok(None))
+    }
+
     /// Reads an entry under the replica lease, and returns the end of that lease. After `None` the
     /// caller must ask the owner, also for an absent key. With `seen`, marks and counts a hit.
     #[inline]

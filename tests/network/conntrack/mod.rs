@@ -34,10 +34,14 @@ while at < len(packets):
 const COUNT: usize = 300;
 const IDLE_S: u64 = 600;
 const FIRST_PORT: u16 = 2000;
+/// Levels of a cluster. From the second one on, pipes defer commits.
+const LEVELS: [u32; 2] = [2, 3];
 
 const FIREWALL: &str = "[firewall]\nrules = ['allow in tcp']";
 const NAT: &str = "[nat]\naddresses = ['198.19.0.0/26']";
 const NAT64: &str = "[nat64]\nprefix = '2001:db8:64::/96'\naddresses = ['198.19.0.0/26']";
+const ONE_WAIT: &str = "check_handshake = false";
+const BY_CONNECTION: &str = "mapping = 'address-and-port-dependent'";
 const FILTER: &str = "filtering = 'address-and-port-dependent'";
 const BALANCER: &str = "[[load_balancer.service]]\nprotocol = 'tcp'\naddress = '192.0.2.1:80'\n\
                         backends = [{ endpoint = '10.0.0.1:8080' }]";
@@ -49,7 +53,19 @@ struct Setup {
     client_side: Side,
 }
 
-const SETUPS: [Setup; 8] = [
+const SETUPS: [Setup; 12] = [
+    Setup { functions: "'firewall'", tables: &[FIREWALL, ONE_WAIT], client_side: Side::Inside },
+    Setup { functions: "'nat'", tables: &[NAT, BY_CONNECTION], client_side: Side::Inside },
+    Setup {
+        functions: "'firewall', 'nat'",
+        tables: &[FIREWALL, ONE_WAIT, NAT, BY_CONNECTION],
+        client_side: Side::Inside,
+    },
+    Setup {
+        functions: "'firewall', 'load-balancer'",
+        tables: &[FIREWALL, ONE_WAIT, BALANCER],
+        client_side: Side::Outside,
+    },
     Setup { functions: "'firewall'", tables: &[FIREWALL], client_side: Side::Inside },
     Setup { functions: "'firewall'", tables: &[FIREWALL], client_side: Side::Outside },
     Setup { functions: "'nat'", tables: &[NAT], client_side: Side::Inside },
@@ -107,9 +123,11 @@ impl Setup {
     }
 
     /// Returns for each conversation whether the chain still knows it after the idle time.
-    fn survivors(&self, conversations: &[Vec<Segment>]) -> Vec<bool> {
-        let mut node =
-            Node::new(&format!("functions = [{}]\n{}", self.functions, self.tables.join("\n")));
+    fn survivors(&self, conversations: &[Vec<Segment>], level: u32) -> Vec<bool> {
+        let mut node = Node::new(
+            &format!("functions = [{}]\n{}", self.functions, self.tables.join("\n")),
+            level,
+        );
         let mut answers = Vec::new();
         for (number, segments) in (0..).zip(conversations) {
             // Source and destination of each end's segments, as that end sees them.
@@ -136,17 +154,19 @@ impl Setup {
         &self,
         conversations: &[Vec<Segment>],
         states: &BTreeMap<u16, String>,
+        level: u32,
     ) -> Option<String> {
         let states = (0..).map(|number| states.get(&number).map_or("NONE", String::as_str));
-        let results = conversations.iter().zip(states).zip(self.survivors(conversations));
+        let results = conversations.iter().zip(states).zip(self.survivors(conversations, level));
         let wrong = results.filter(|((segments, state), survives)| {
             *survives != (*state == "ESTABLISHED") && !self.may_differ(segments, state)
         });
         let ((segments, state), _) = wrong.min_by_key(|((segments, _), _)| segments.len())?;
-        let Self { functions, client_side, .. } = self;
+        let Self { functions, client_side, tables } = self;
         let segments = conversation::words(segments);
         Some(format!(
-            "{functions} with clients {client_side:?}: Linux has {state} after {segments}"
+            "{functions} {tables:?} at level {level} with clients {client_side:?}: \
+             Linux has {state} after {segments}"
         ))
     }
 
@@ -214,8 +234,8 @@ fn compare(seeds: core::ops::Range<u64>) {
         let established = states.values().filter(|state| *state == "ESTABLISHED").count();
         assert!(established > COUNT / 4 && established < COUNT * 3 / 4, "{states:?}");
         let setups = SETUPS.iter().filter(|setup| setup.client_side == client_side);
-        let differences: Vec<String> =
-            setups.filter_map(|setup| setup.difference(&conversations, &states)).collect();
+        let of = |setup: &Setup| LEVELS.map(|it| setup.difference(&conversations, &states, it));
+        let differences: Vec<String> = setups.flat_map(of).flatten().collect();
         assert!(differences.is_empty(), "seed {seed}:\n{}", differences.join("\n"));
     }
 }

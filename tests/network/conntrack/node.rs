@@ -39,13 +39,19 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(chain: &str) -> Self {
+    pub(super) fn new(chain: &str, level: u32) -> Self {
         let chain = Chain::new(&toml::from_str(chain).unwrap(), SLOTS).unwrap();
+        chain.set_level(level);
         let pools = chain.pools().to_vec();
-        let config =
-            BaselineConfig { capacity: ENTRIES, slots: SLOTS, pools, hash_key: 1, pending_max: 8 };
+        let config = BaselineConfig {
+            capacity: ENTRIES,
+            slots: SLOTS,
+            pools,
+            hash_key: 1,
+            pending_max: 1024,
+        };
         let settings =
-            PipeSettings { client: 1, parked_max: 8, seed: 1, shortcuts: ENTRIES as usize };
+            PipeSettings { client: 1, parked_max: 256, seed: 1, shortcuts: ENTRIES as usize };
         let chain = SteeredChain::new(Arc::new(chain), 1);
         let pipe = Pipe::new(chain, Baseline::new(config).unwrap(), settings);
         Self { pipe, ends: Ends { now: Time::from_ms(1000), last: None } }
@@ -65,6 +71,7 @@ impl Node {
 
     pub(super) fn wait_ms(&mut self, ms: u64) {
         self.ends.now = self.ends.now.plus_ms(ms);
+        self.pipe.on_deadline(self.ends.now, &mut self.ends);
         while self.pipe.on_completions(self.ends.now, &mut self.ends) > 0 {}
     }
 }

@@ -180,11 +180,20 @@ const TENANT_SERVICE: &str = "load_balancer.service = [{ protocol = 'udp', \
     address = '100.65.0.1:80', method = 'least-connections', \
     backends = [{ endpoint = '10.0.0.200:80' }] }]";
 
+const SERVER_NAT: &str =
+    "nat.mapping = 'address-and-port-dependent'\nfirewall.check_handshake = false";
+
+/// Whether a tenant has the NAT for servers. The second half of the tenants do.
+pub(super) fn maps_connections(size: &Size, tenant: u32) -> bool {
+    tenant > BALANCING.max(size.tenants / 2)
+}
+
 /// Returns the file of a tenant. Of all peers only the first of the large tenant exists.
 pub(super) fn tenant_file(size: &Size, number: u32) -> String {
     let (entries, is_passive, functions) = match number {
         1 => (20_000, false, format!("'meter', 'ips', 'nat']\nips.rules = ['{}']", signature(0))),
         BALANCING => (400, true, format!("'nat', 'load-balancer']\n{TENANT_SERVICE}")),
+        _ if maps_connections(size, number) => (400, true, format!("'nat']\n{SERVER_NAT}")),
         _ => (400, true, "'nat']".to_owned()),
     };
     let peers = lines(1..size.peers, |it| {

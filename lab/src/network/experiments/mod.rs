@@ -3,6 +3,7 @@
 
 mod bgp;
 mod changes;
+mod connections;
 mod dying_backend;
 pub(crate) mod edge;
 mod elasticity;
@@ -76,6 +77,8 @@ pub enum Experiment {
     EdgeSpeed,
     /// Run all functions with real clients, under random faults, changes and backups
     Soak,
+    /// Compare the rates of short HTTP connections and of DNS with those of nftables and haproxy
+    Connections,
 }
 
 /// Options of an experiment.
@@ -109,6 +112,7 @@ impl Experiment {
             Self::Edge => edge::run(lab, options, edge::vpn::run),
             Self::EdgeSpeed => edge::run(lab, options, edge::speed::run),
             Self::Changes => changes::run(lab, options),
+            Self::Connections => connections::run(lab, options),
             Self::Elasticity => elasticity::run(lab, options),
             Self::Feedback => feedback::run(lab, options),
             Self::Filtering => filtering::run(lab, options),

@@ -136,9 +136,9 @@ fn write_record(out: &mut Vec<u8>, Event { record, ends }: Event<'_>) {
     let holding = &record.holding;
     // The event that ends each of these has the next number.
     let event = match (holding.kind, holding.ports) {
-        (HoldingKind::Portless, _) => 4, // NAT44 session create
-        (_, None) => 14,                 // address binding create
-        (_, Some(_)) => 16,              // port block allocation
+        (HoldingKind::Portless | HoldingKind::Connection, _) => 4, // NAT44 session create
+        (_, None) => 14,                                           // address binding create
+        (_, Some(_)) => 16,                                        // port block allocation
     };
     out.extend(record.at.0.to_be_bytes());
     out.push(event + u8::from(ends));
@@ -146,8 +146,8 @@ fn write_record(out: &mut Vec<u8>, Event { record, ends }: Event<'_>) {
     out.extend(holding.ports.unwrap_or_default().map(u16::to_be_bytes).as_flattened());
     out.push(holding.protocol.unwrap_or(0));
     out.extend(holding.remote.unwrap_or(Ipv4Addr::UNSPECIFIED).octets());
-    // RFC 8158 requires the ports for a session, and only sessions without ports are recorded.
-    out.extend([0; 4]);
+    let session = holding.host_port.zip(holding.ports).map(|(own, [external, _])| [own, external]);
+    out.extend(session.unwrap_or_default().map(u16::to_be_bytes).as_flattened());
     out.extend((u64::from(record.shard) << 48 | record.index & ((1 << 48) - 1)).to_be_bytes());
     out.extend(u32::from(holding.tenant_id).to_be_bytes());
     out.extend(holding.tenant.bytes().chain(core::iter::repeat(0)).take(TENANT_BYTES));

@@ -49,6 +49,7 @@ fn fields(record: &Record) -> String {
     text.extend(holding.ports.map(|[first, last]| format!(" ports={first}-{last}")));
     text.extend(holding.protocol.map(|protocol| format!(" protocol={protocol}")));
     text.extend(holding.remote.map(|remote| format!(" remote={remote}")));
+    text.extend(holding.remote_port.map(|port| format!(" remote-port={port}")));
     let host = holding.subscriber();
     let tenant = word(&holding.tenant);
     text += &format!(" host={host} tenant={tenant} shard={shard} index={index}");

@@ -115,7 +115,11 @@ impl FlowScan {
             KeyKind::NatOut => {
                 let Mapping { to, life, .. } = Mapping::decode(&entry.value);
                 let state = mapping_state(life).into();
-                Some(FlowRecord { external: Some(address(to)), state, ..record(found, a, None) })
+                Some(FlowRecord {
+                    external: Some(address(to)),
+                    state,
+                    ..record(found, a, state_key::remote_of(key))
+                })
             }
             // A NAT's mapping for a protocol without ports.
             KeyKind::BalanceReply if !has_ports(key.protocol()) => {
@@ -140,10 +144,11 @@ impl FlowScan {
         let target = |key: Key| Some(address(Mapping::decode(&self.table.get(&key)?.value).to));
         if self.functions.nat && !flow.by_own_address {
             let (host, remote) = if inside { (source, other) } else { (other, source) };
-            listed.external = target(match has_ports(protocol) {
-                true => state_key::nat_out(tenant, protocol, host),
-                false => state_key::balance_reply(tenant, protocol, remote, host),
-            });
+            let mapping = state_key::nat_out(tenant, protocol, host);
+            listed.external = match has_ports(protocol) {
+                true => target(mapping).or_else(|| target(state_key::with_remote(mapping, remote))),
+                false => target(state_key::balance_reply(tenant, protocol, remote, host)),
+            };
         }
         if self.functions.balancer {
             // The firewall sees the backend or the service, by its place in the chain.

@@ -197,6 +197,9 @@ async fn held(state: &NodeState, keys: Vec<Key>) -> Vec<HeldEntry> {
 pub(crate) async fn held_pools(state: &NodeState, shard: ShardId) -> Option<HeldPools> {
     let view = state.tables.get(shard)?;
     let usage = store_of(&state.cluster, shard)?.pool_usage(shard, HOLDERS_MAX).await?;
+    let tenant = state.served().default;
+    let (usage, _) =
+        nat::with_connections(state, shard, &tenant, (usage, Default::default())).await?;
     Some(nat::held_pools(usage, is_owned(view)))
 }
 

@@ -20,25 +20,23 @@ use super::port_passing;
 use crate::config::address_plan::{AddressPlan, Addresses, addresses_of};
 use crate::config::port_tables::{Drained, PortTables};
 use crate::config::static_mapping::StaticConfig;
-use crate::nf::state_key::KeyKind;
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::cluster::Cluster;
 use crate::service::state::cluster_shape::ClusterShape;
 use crate::service::state::in_force::InForce;
 use crate::service::state::node_state::NodeState;
+use crate::service::state::unpooled_mappings;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use core::time::Duration;
 use nearstate_placement::Map;
-use nearstate_placement::limits::{SCAN_CELLS_MAX, SCAN_ENTRIES_MAX};
 use nearstate_placement::messages::questions::{
     Answer, ClosingMappings, PortsLeft, Question, RESERVED_PORTS_TOLD_MAX,
 };
-use nearstate_placement::steering::ip_protocol::has_ports;
 use nearstate_placement::system::settings::{Settings, SettingsCommand, SettingsReply};
 use nearstate_store::host::clock::{boot_now, wall_ms};
 use nearstate_store::host::world;
 use nearstate_store::pools::port_class;
-use nearstate_store::{ShardId, TableReader, TableScan, Time};
+use nearstate_store::{ShardId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -308,19 +306,23 @@ pub(crate) async fn ports_left(state: &NodeState, shard: ShardId) -> Option<Port
         *closing.entry(one.address).or_insert(0) += one.live;
     }
     let reader = replica.reader.clone();
+    let mut held = BTreeSet::from_iter(left.reserved);
+    let awaited = BTreeSet::from_iter(plan.waiting.iter().map(|it| it.external.address));
     let counted = world::compute(async move {
-        if !closing.is_empty() {
-            count_by_address(&reader, &mut closing);
+        let is_needed = !closing.is_empty() || !awaited.is_empty();
+        for one in is_needed.then(|| unpooled_mappings::all(&reader)).into_iter().flatten() {
+            let address = *one.external.ip();
+            closing.entry(address).and_modify(|mappings| *mappings += 1);
+            let class = one.class.filter(|_| awaited.contains(&address.into()));
+            held.extend(class.map(|class| (class, endpoint_bytes(address, one.external.port()))));
         }
-        closing
+        (closing.into_iter(), held)
     });
-    let closing = counted.await.ok()?.into_iter();
-    let held = BTreeSet::from_iter(left.reserved);
+    let (closing, held) = counted.await.ok()?;
     let blocked = plan.waiting.iter().filter_map(|forward| {
         let (protocol, first) = port_of(forward)?;
         let class = port_class(protocol)?;
-        let [a, b, c, d] = first.ip().octets();
-        let key = |port: u16| (class, [a, b, c, d, (port >> 8) as u8, port as u8]);
+        let key = |port| (class, endpoint_bytes(*first.ip(), port));
         let last = *forward.external_ports().ports()?.end();
         held.range(key(first.port())..=key(last)).next().map(|_| (protocol, first))
     });
@@ -332,21 +334,7 @@ pub(crate) async fn ports_left(state: &NodeState, shard: ShardId) -> Option<Port
     })
 }
 
-/// Adds the mappings of protocols without ports.
-fn count_by_address(reader: &TableReader, closing: &mut BTreeMap<Ipv4Addr, u64>) {
-    let mut next = Some(0);
-    while let Some(from) = next {
-        let entries_max = SCAN_ENTRIES_MAX;
-        let cells_max = SCAN_CELLS_MAX;
-        let (found, after) = TableScan { from, entries_max, cells_max, slot: None }.run(reader);
-        let by_address = found.iter().filter(|one| {
-            KeyKind::of(&one.key) == Some(KeyKind::Balance) && !has_ports(one.key.protocol())
-        });
-        for external in by_address.filter_map(|one| one.key.ends().1.ipv4()) {
-            if let Some(mappings) = closing.get_mut(&external) {
-                *mappings += 1;
-            }
-        }
-        next = after;
-    }
+const fn endpoint_bytes(address: Ipv4Addr, port: u16) -> [u8; 6] {
+    let [a, b, c, d] = address.octets();
+    [a, b, c, d, (port >> 8) as u8, port as u8]
 }

@@ -49,6 +49,11 @@ pub(crate) fn needs_level_3(config: &ChainConfig, chain: &Chain) -> Option<&'sta
     };
     let features = [
         ("the method client-host", by_host),
+        ("a mapping for each connection", config.maps_connections()),
+        ("`service_timeout`", !config.service_timeouts.is_empty()),
+        ("a named pool", config.nat.iter().any(|nat| !nat.pools.is_empty())),
+        ("`check_handshake`", config.firewall.iter().any(|it| it.check_handshake.is_some())),
+        ("a lifetime below that of its RFC", config.timeouts.below_rfcs().next().is_some()),
         ("a second forward to one inside endpoint", chain.built_in().iter().any(shares)),
     ];
     features.into_iter().find_map(|(feature, is_used)| is_used.then_some(feature))

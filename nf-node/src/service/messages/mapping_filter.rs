@@ -1,7 +1,7 @@
 //! Selects the mappings of a NAT among the entries of a table.
 
 use crate::functions::nat::mapping::Mapping;
-use crate::nf::state_key::KeyKind;
+use crate::nf::state_key::{self, KeyKind};
 use nearstate_placement::steering::ip_protocol::has_ports;
 use nearstate_store::{Endpoint, Key, Value};
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ pub struct MappingEnds {
     pub inside: Endpoint,
     /// The endpoint under which the outside sees it.
     pub external: Endpoint,
-    /// The only remote host that the mapping is for, if its protocol has no ports.
+    /// The only remote host that the mapping is for, if it has one.
     pub remote: Option<IpAddr>,
 }
 
@@ -37,7 +37,7 @@ impl MappingFilter {
     pub fn select(&self, key: &Key, value: &Value) -> Option<MappingEnds> {
         let (first, second) = key.ends();
         let (inside, remote) = match KeyKind::of(key)? {
-            KeyKind::NatOut => (first, None),
+            KeyKind::NatOut => (first, state_key::remote_of(key).map(|remote| remote.ip())),
             KeyKind::BalanceReply if !has_ports(key.protocol()) => (second, Some(first.ip())),
             _ => return None,
         };
@@ -52,7 +52,6 @@ impl MappingFilter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nf::state_key;
     use nearstate_store::TenantId;
 
     const INSIDE: Endpoint = Endpoint::v4([10, 0, 0, 1], 4000);

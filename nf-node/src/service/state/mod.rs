@@ -25,3 +25,4 @@ pub(crate) mod shelf;
 pub(crate) mod stopped_error;
 pub(crate) mod system_view;
 pub(crate) mod tenant_state;
+pub(crate) mod unpooled_mappings;

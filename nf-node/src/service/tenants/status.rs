@@ -7,11 +7,15 @@ use crate::service::messages::tenants::{
 };
 use crate::service::state::node_state::NodeState;
 use crate::service::state::served::PipeCounts;
+use crate::service::state::unpooled_mappings;
+use core::net::Ipv4Addr;
 use core::time::Duration;
 use futures::future::join_all;
 use nearstate_placement::Member;
+use nearstate_store::ShardId;
 use nearstate_store::TenantUse;
-use std::collections::BTreeMap;
+use nearstate_store::host::world;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Longest wait of a node for a revision.
 const REVISION_WAIT: Duration = Duration::from_millis(1_500);
@@ -69,13 +73,29 @@ pub(crate) async fn of_node(state: &NodeState, name: Option<&str>, revision: u64
     for (shard, _) in owned_shards(state) {
         let Some(found) = store.tenant_use(shard).await else { continue };
         let found: BTreeMap<_, _> = found.iter().map(|it| (it.tenant, it)).collect();
+        let is_closing = |it: &Tenant| it.record.rows.iter().any(|row| row.is_closing);
+        let unpooled = match asked().any(|(_, it)| is_closing(&it.tenant)) {
+            true => addresses_in_use(state, shard).await,
+            false => Some(BTreeSet::new()),
+        };
+        let Some(unpooled) = unpooled else { continue };
         answer.shards.push(shard.0);
         for (name, it) in asked() {
             let row = answer.tenants.entry(name.to_string()).or_default();
             row.add_shard(&it.tenant, found.get(&it.tenant.id()).copied());
+            let used = it.tenant.record.rows.iter().filter(|it| unpooled.contains(&it.address));
+            row.used_rows.extend(used.map(|it| it.row));
         }
     }
     answer
+}
+
+/// Returns the external addresses of a shard's mappings that no pool counts.
+async fn addresses_in_use(state: &NodeState, shard: ShardId) -> Option<BTreeSet<Ipv4Addr>> {
+    let reader = state.tables.get(shard)?.reader.clone();
+    let found =
+        async move { unpooled_mappings::all(&reader).map(|it| *it.external.ip()).collect() };
+    world::compute(found).await.ok()
 }
 
 /// Asks all members that take packets. Returns their names, each with its answer.

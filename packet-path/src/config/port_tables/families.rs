@@ -1,4 +1,4 @@
-//! Groups the rows of a NAT by uplink. Each slot gets its share of the ports of each group.
+//! Groups the rows of a NAT by uplink and named pool. Each slot gets ports of each group.
 
 use super::rows_of;
 use crate::config::address_plan::{Addresses, by_uplink};
@@ -7,7 +7,7 @@ use nearstate_store::PoolSpec;
 use std::collections::BTreeSet;
 
 /// Rows that a request for a port can avoid. With more, a new uplink takes those of an earlier one.
-const AVOIDABLE_ROWS: usize = 15;
+pub(crate) const AVOIDABLE_ROWS: usize = 15;
 
 /// The rows with the addresses of one uplink.
 #[derive(Debug, Default)]
@@ -43,7 +43,8 @@ pub(super) fn families<'a>(nat: u8, rows: &'a [PoolSpec], config: &ChainConfig) 
         }
     }
     let is_new = |family: &Family<'_>| family.rows.is_empty() && !family.added.is_empty();
-    let has_room = !config.uplinks.is_empty() && rows_of(nat, rows).count() < AVOIDABLE_ROWS;
+    let has_groups = !config.uplinks.is_empty() || !config.pools_with_rows().is_empty();
+    let has_room = has_groups && rows_of(nat, rows).count() < AVOIDABLE_ROWS;
     let keeper = all.iter().position(|family| has_room && !family.rows.is_empty());
     for row in unwanted {
         let heir = keeper.or_else(|| all.iter().position(is_new)).unwrap_or(0);

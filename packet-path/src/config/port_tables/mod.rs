@@ -16,7 +16,7 @@
 //! slot always gives out some port. Test:
 //! `through_any_changes_ports_move_only_when_drained_and_slots_keep_a_fair_share`.
 
-mod families;
+pub(crate) mod families;
 mod pieces;
 mod shares;
 mod table;

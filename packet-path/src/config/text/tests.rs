@@ -130,6 +130,8 @@ fn keys_of_reader(table: &str) -> BTreeSet<String> {
             "zone",
             "uplink",
             "static",
+            "nat.pool",
+            "service_timeout",
             "service",
             "backends",
             "attachment",

@@ -5,11 +5,13 @@ use crate::config::node::{Durability, NodeConfig, PortConfig, Start};
 use crate::config::pipes::Pipes;
 use crate::config::remote::RemoteTransport;
 use crate::config::router::side_name;
+use crate::functions::nat::nat_filter::Filtering;
 use crate::functions::nat::pcp::PcpConfig;
 use crate::packet::is_martian_source_v4;
 use crate::packet::prefix::Prefix;
 use core::net::IpAddr;
 use nearstate_placement::Side;
+use nearstate_store::limits::PORT_HOLD_DOWN_MS;
 
 /// Returns a warning for each key without an effect.
 pub(super) fn of(config: &NodeConfig) -> Vec<String> {
@@ -22,6 +24,18 @@ pub(super) fn of(config: &NodeConfig) -> Vec<String> {
         unused.add_topology(config);
         unused.add_nats(&config.chain);
         unused.add_inside(&config.chain);
+    }
+    unused.0
+}
+
+/// Returns a warning for each key that a NAT with a mapping for each connection ignores.
+pub(super) fn of_mapping(chain: &ChainConfig) -> Vec<String> {
+    let mut unused = Unused::default();
+    if let Some(nat) = chain.nat.as_ref().filter(|_| chain.maps_connections()) {
+        let reason = "with this `mapping`, a port belongs to one connection and its remote end";
+        let rests = u64::from(nat.port_hold_down_s) * 1000 != PORT_HOLD_DOWN_MS;
+        unused.add(rests, "chain.nat.port_hold_down_s", reason);
+        unused.add(nat.filtering == Filtering::AddressDependent, "chain.nat.filtering", reason);
     }
     unused.0
 }

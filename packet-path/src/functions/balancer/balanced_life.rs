@@ -14,6 +14,7 @@
 
 use crate::functions::balancer::load_balancer::entries::REVISION_WORD;
 use crate::functions::balancer::load_balancer::{Choice, Phase, segment};
+use crate::functions::connection_tag::{Layout, Sender, TagPhase};
 use crate::nf::timeouts::Timeouts;
 use crate::nf::{Changes, Packet};
 use crate::packet::headers::tcp::Segment;
@@ -59,6 +60,18 @@ impl End {
         Self(phase, memo)
     }
 
+    /// Returns the state of one end of a tagged connection.
+    const fn of_tagged(sender: Sender, phase: TagPhase) -> Self {
+        match (sender, phase) {
+            (_, TagPhase::Opening) => ANSWERED,
+            (_, TagPhase::Closed)
+            | (Sender::Initiator, TagPhase::ClosedBy(Sender::Initiator))
+            | (Sender::Responder, TagPhase::ClosedBy(Sender::Responder)) => CLOSED,
+            (Sender::Initiator, _) => OPEN,
+            (Sender::Responder, _) => ESTABLISHED,
+        }
+    }
+
     /// Returns the write of this state. It keeps the epoch and the revision of the `old` value.
     fn put(self, place: Place, old: &Value, timeouts: &Timeouts) -> Write {
         let epoch = Choice::decode(old).epoch;
@@ -76,6 +89,20 @@ pub(crate) fn revise(key: Key, mut value: Value, revision: u64, timeouts: &Timeo
     let Choice { to, phase, .. } = Choice::decode(&value);
     value.0[REVISION_WORD] = revision;
     End::decode(phase, &value).put(Place { key, to }, &value, timeouts)
+}
+
+/// Whether an entry has the state that the first SYN of a connection gives it.
+pub(crate) fn is_new(value: &Value) -> bool {
+    End::decode(Choice::decode(value).phase, value) == OPEN
+}
+
+/// Sets the state in one entry of a tagged connection.
+pub(crate) const fn set_phase(value: &mut Value, sender: Sender, phase: TagPhase) {
+    let End(phase, memo) = End::of_tagged(sender, phase);
+    let mut bytes = value.0[MEMO_WORD].to_le_bytes();
+    bytes[2] = phase as u8;
+    bytes[3] = memo as u8;
+    value.0[MEMO_WORD] = u64::from_le_bytes(bytes);
 }
 
 /// Whether the balancer has reset the connection of this entry.
@@ -138,7 +165,11 @@ impl Turn {
             (Segment::Fin, ANSWERED) => (CLOSED, Some(OPEN)),
             (Segment::Fin, OPEN | ESTABLISHED | BROKEN) => (CLOSED, None),
             (Segment::Reset, ESTABLISHED) if packet.parsed.is_stray => return None,
-            (Segment::Reset, OPEN | ANSWERED | ESTABLISHED) => (BROKEN, None),
+            (Segment::Reset, OPEN | ANSWERED | ESTABLISHED) => {
+                // Both entries must lose their tag, or a deferred step would undo the reset.
+                let tag = Layout::Choice(Sender::Responder).tag(&entry.value);
+                (BROKEN, tag.map(|tag| End::of_tagged(Sender::Initiator, tag.phase())))
+            }
             _ => return None,
         };
         Some(Self { sender, other })

@@ -69,7 +69,7 @@ impl EntryRules for FunctionRules {
         match KeyKind::of(key) {
             Some(KeyKind::NatOut) => {
                 let Mapping { to, pool, .. } = Mapping::decode(&entry.value);
-                let ends = Ends { tenant, protocol, inside: a, external: to };
+                let ends = Ends { tenant, protocol, inside: a, external: to, remote: b };
                 ends.delete(pool, &mut ending.writes);
             }
             Some(KeyKind::Balance) => {
@@ -112,7 +112,8 @@ impl EntryRules for FunctionRules {
         let tenant = key.tenant();
         let protocol = key.protocol();
         let inside = Mapping::decode(&entry.value).to;
-        let ends = Ends { tenant, protocol, inside, external: key.ends().0 };
+        let (external, remote) = key.ends();
+        let ends = Ends { tenant, protocol, inside, external, remote };
         let Some(out) = look(&ends.out()) else { return };
         ending.unchanged = Some((ends.out(), out.version));
         let idle_s = self.timeouts.of_protocol(protocol);
@@ -143,7 +144,7 @@ impl EntryRules for FunctionRules {
     }
 
     fn port(&self, key: &Key, entry: &Entry) -> Option<PoolPort> {
-        if KeyKind::of(key) != Some(KeyKind::NatIn) {
+        if KeyKind::of(key) != Some(KeyKind::NatIn) || state_key::remote_of(key).is_some() {
             return None;
         }
         let pool = Mapping::decode(&entry.value).pool;

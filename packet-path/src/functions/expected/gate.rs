@@ -52,8 +52,9 @@ impl Gate {
             Some(DropReason::RuleDenied) if self.expectations.before_rules => true,
             _ => return Err(halt),
         };
-        let may_be_expected = call.tuple().destination.port >= PORT_MIN && (self.may_begin)(call);
-        if !may_be_expected || is_lateral(call) || !self.expectations.take(call)? {
+        let listener = call.tuple().destination;
+        let may_be_expected = listener.port >= PORT_MIN && (self.may_begin)(call);
+        if !may_be_expected || is_lateral(call) || !self.expectations.take_for(call, listener)? {
             return Err(halt);
         }
         call.remark(|| "the connection is expected, so it passes".to_owned());

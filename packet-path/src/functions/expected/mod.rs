@@ -12,10 +12,12 @@
 //! ```
 
 mod gate;
+mod mapping_gate;
 mod settings;
 #[cfg(test)]
 pub(super) mod test_network;
 
+pub(super) use mapping_gate::map_listener;
 pub(super) use settings::Settings;
 
 use crate::extension::{Call, Counter, Halt, Loss, Setup, State, Term};
@@ -121,11 +123,12 @@ impl Expectations {
         may_begin: fn(&Call<'_>) -> bool,
     ) -> Self {
         let guards = gate::guards(setup);
+        let nat = setup.built().nat().filter(|nat| nat.maps_connections()).cloned();
         let expectations = Self {
             protocol,
             timeout_s: settings.timeout_s,
             per_host: settings.expected_per_host.into(),
-            has_gates: !guards.is_empty(),
+            has_gates: !guards.is_empty() || nat.is_some(),
             before_rules: settings.before_rules && guards.contains(&gate::FIREWALL),
             expected: setup.counter(&EXPECTED, ""),
             admitted: setup.counter(&ADMITTED, ""),
@@ -133,6 +136,13 @@ impl Expectations {
         };
         for name in guards {
             setup.wrap(name, gate::Gate::new(setup.chain(), expectations, may_begin));
+        }
+        if let Some(nat) = nat {
+            let server_ports = settings.ports.clone().unwrap_or_default();
+            setup.wrap(
+                "nat",
+                mapping_gate::MappingGate { nat, expectations, may_begin, server_ports },
+            );
         }
         expectations
     }
@@ -216,9 +226,9 @@ impl Expectations {
         }))
     }
 
-    /// Takes the expectation for the packet's flow. Returns whether the flow has one.
-    fn take(&self, call: &mut Call<'_>) -> Result<bool, Halt> {
-        let FlowTuple { source, destination: listener, .. } = call.tuple();
+    /// Takes a listener's expectation for the packet's flow. Returns whether the flow has one.
+    fn take_for(&self, call: &mut Call<'_>, listener: Endpoint) -> Result<bool, Halt> {
+        let source = call.tuple().source;
         // In an entry, port 0 means that no flow has taken it.
         if source.port == 0 {
             return Ok(false);

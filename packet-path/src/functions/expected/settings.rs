@@ -16,7 +16,7 @@ const PER_HOST_MAX: u32 = 65_536;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(in crate::functions) struct Settings {
-    ports: Option<Vec<u16>>,
+    pub(super) ports: Option<Vec<u16>>,
     #[serde(deserialize_with = "duration::seconds")]
     pub(super) timeout_s: u32,
     pub(super) expected_per_host: u32,

@@ -8,8 +8,12 @@ use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::Endpoint;
 use nearstate_store::splitmix::splitmix64;
 
-pub(crate) const FILTERINGS: [&str; 3] =
-    ["endpoint-independent", "address-dependent", "address-and-port-dependent"];
+pub(crate) const FILTERINGS: [&str; 4] = [
+    "nat.filtering = 'endpoint-independent'",
+    "nat.filtering = 'address-dependent'",
+    "nat.filtering = 'address-and-port-dependent'",
+    "nat.mapping = 'address-and-port-dependent'",
+];
 
 pub(crate) fn end(text: &str) -> Endpoint {
     let address: SocketAddr = text.parse().unwrap();

@@ -12,10 +12,11 @@
 //! before     after a reset: the state before it; release 0.2.0 writes 0
 //! stray      after a reset: 1 if all resets so far had wrong sequence numbers
 //! mark       1 if the flow needs no more reassembly or inspection
-//! windows    zero, unless the window checks follow the connection
+//! windows    zero, unless the window checks follow the connection; or its tag in 8 bytes
 //! ```
 
 use super::tcp_state::TcpState;
+use crate::functions::connection_tag::{Sender, TagPhase};
 use crate::nf::timeouts::Timeouts;
 use crate::nf::{Packet, state_key};
 use nearstate_placement::Side;
@@ -120,13 +121,26 @@ impl Reset {
     }
 }
 
+/// Sets the state of a tagged connection. No node notes the answer to its SYN.
+pub(crate) const fn set_phase(value: &mut Value, phase: TagPhase) {
+    let state = match phase {
+        TagPhase::Opening => TcpState::SynReceived,
+        TagPhase::Established => TcpState::Established,
+        TagPhase::ClosedBy(Sender::Initiator) => TcpState::FinInitiator,
+        TagPhase::ClosedBy(Sender::Responder) => TcpState::FinResponder,
+        TagPhase::Closed => TcpState::Closing,
+    };
+    value.0[0] = value.0[0] & !0xff | state as u64;
+}
+
 /// The part of an entry that belongs to the window checks. The last word is 0 without them.
 pub(crate) type WindowWords = [u64; 4];
 
 /// Returns that part of a flow's value.
 pub(crate) const fn windows(value: &Value) -> WindowWords {
     let [_, _, windows @ .., _, _] = value.0;
-    windows
+    // Without window checks these words may have a tag, which no rewrite may keep.
+    if windows[3] == 0 { [0; 4] } else { windows }
 }
 
 /// Replaces that part of a flow's value.
@@ -155,7 +169,8 @@ pub(crate) fn is_half_open(value: &Value) -> bool {
 pub(crate) fn aborted(value: &Value) -> Option<Value> {
     let before = state_ignoring(value, |_| false).filter(|state| state.is_open())?;
     let flow = Flow { state: FlowState::Tcp(TcpState::Reset), ..Flow::decode(value)? };
-    Some(with_windows(Reset { before, is_stray: false }.put_into(flow.encode()), windows(value)))
+    let reset = Reset { before, is_stray: false }.put_into(flow.encode());
+    Some(with_windows(reset, windows(value)))
 }
 
 /// Returns the write of a TCP connection's value, with the lifetime of its state.

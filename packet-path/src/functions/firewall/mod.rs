@@ -31,9 +31,11 @@ mod tests;
 
 pub use entry::{Flow, FlowState};
 pub(crate) use entry::{
-    RELEASED, WindowWords, aborted, describe, is_half_open, rewrite, windows, with_windows,
+    RELEASED, WindowWords, aborted, describe, is_half_open, rewrite, set_phase, windows,
+    with_windows,
 };
 
+use crate::functions::connection_tag::{Layout, Steps};
 use crate::functions::firewall::tcp_state::{Segment, Step, TcpState, after_reset, step};
 use crate::nf::decisions::Decisions;
 use crate::nf::rules::{Action, RuleMatch, RuleSet};
@@ -239,6 +241,25 @@ impl Firewall {
         self.open(packet, state, Condition::Absent(key_of(packet)), changes, decisions)
     }
 
+    /// Decides on a SYN in an open connection. Other nodes may have deferred the FINs of a tagged
+    /// one, so the rules judge its SYNs. Copies and simultaneous opens are exempt.
+    #[inline(never)]
+    fn judge_later_syn(
+        &self,
+        packet: &Packet<'_>,
+        from_initiator: bool,
+        value: &Value,
+        decisions: &mut Decisions,
+    ) -> Verdict {
+        let tag = Layout::Firewall.tag(value).filter(|tag| tag.is_other_syn(packet));
+        if !tag.is_some_and(|tag| from_initiator || tag.steps.has(Steps::ACKNOWLEDGED)) {
+            return Verdict::Forward;
+        }
+        let refusal = self.refusal(packet, decisions);
+        decisions.opens_flow = refusal.is_none();
+        refusal.map_or(Verdict::Forward, Verdict::Drop)
+    }
+
     /// Decides on a packet of an allowed flow. Only TCP segments change the flow's state.
     fn process_known(
         &self,
@@ -275,6 +296,9 @@ impl Firewall {
             // The windows would grow stale, and cut the connection when the checks return.
             Step::Stay if windows(&entry.value)[3] != 0 && !self.has_window_checks => {
                 self.write(packet, flow, unchanged(packet), changes)
+            }
+            Step::Stay if segment == Segment::Syn => {
+                self.judge_later_syn(packet, from_initiator, &entry.value, decisions)
             }
             Step::Stay => Verdict::Forward,
             Step::To(TcpState::Reset) => {

@@ -6,7 +6,7 @@
 use super::announcement::{Announcement, CODE_BYTES, Notation};
 use super::replacements::{NewText, Replacement, Replacements};
 use crate::extension::{Call, Counter, Halt, Setup, Term};
-use crate::functions::expected::{Expectations, Expected, IGNORED, Origin, PORT_MIN};
+use crate::functions::expected::{Expectations, Expected, IGNORED, Origin, PORT_MIN, map_listener};
 use crate::functions::nat::nat44::{Mapping, Nat44, Way};
 use crate::nf::state_key;
 use core::net::SocketAddrV4;
@@ -107,11 +107,12 @@ impl DataPorts {
         let Some(nat) = self.nat.as_ref().filter(translates) else { return Ok(None) };
         let external = match nat.way_out(data) {
             Way::OutAs(external) => external,
+            Way::Out if nat.maps_connections() => map_listener(nat, call, data)?,
             Way::Out => {
                 let tenant = call.tenant();
                 let key = state_key::nat_out(tenant, data.protocol, data.source);
                 let Some(entry) = call.read(call.slot(), &key)? else {
-                    let map = |changes: &mut _| nat.map_listener(tenant, data.source, changes);
+                    let map = |changes: &mut _| nat.map_listener(tenant, data, changes);
                     return Err(call.commit(call.slot(), map));
                 };
                 Mapping::decode(&entry.value).to

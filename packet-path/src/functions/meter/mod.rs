@@ -107,7 +107,12 @@ impl Meter {
         let any =
             Subject { tenant: call.tenant(), class, side: call.side(), host, slot: SlotId(0) };
         let slot = match (self.scope.per, call.steering().affinity()) {
-            (Per::Class, _) | (Per::InsideHost, Affinity::InsideHost) => call.slot(),
+            (Per::Class, _) => call.slot(),
+            (Per::InsideHost, Affinity::InsideHost)
+                if call.steering().connections_of().is_none() =>
+            {
+                call.slot()
+            }
             // The flows of this host are in all slots, and an entry in each would fill the table.
             _ => call.slot_of(&any.key()),
         };

@@ -13,6 +13,8 @@
 //!       12      4, s       16
 //! ```
 //!
+//! Without a grant, bytes 40 to 47 may have the tag of the tracked connection.
+//!
 //! *Grants.* A host may request a mapping by PCP ([`crate::functions::nat::pcp`]). RFC 6887 calls
 //! this an explicit mapping; packets create implicit ones. Both use the same two entries, and each
 //! entry has its own timer. Each packet from the host restarts the timer of `nat-out`. The timer of
@@ -22,9 +24,10 @@
 //!
 //! This module never decides which host gets a mapping, or for how long.
 
+use crate::functions::connection_tag::{Sender, TagPhase};
 use crate::functions::nat::mapping_life::Life;
 use crate::nf::Changes;
-use crate::nf::state_key::{self, NAT_IN_FILL};
+use crate::nf::state_key::{self, NAT_IN_FILL, with_remote};
 use arrayvec::ArrayVec;
 use nearstate_store::key::{ENDPOINT_V4, VALUE_BYTES};
 use nearstate_store::transaction::WRITES_MAX;
@@ -60,6 +63,10 @@ impl Remote {
         let [_, low] = end.address.words();
         Self(low >> 32 | u64::from(end.port.swap_bytes()) << 32)
     }
+
+    pub(crate) const fn endpoint(self) -> Endpoint {
+        Endpoint::v4((self.0 as u32).to_le_bytes(), ((self.0 >> 32) as u16).swap_bytes())
+    }
 }
 
 impl Mapping {
@@ -72,6 +79,20 @@ impl Mapping {
         bytes[19] = self.life as u8;
         bytes[24..32].copy_from_slice(&self.remote.0.to_le_bytes());
         Value::from_bytes(&bytes)
+    }
+
+    /// Sets the phase of a mapping with a tagged connection.
+    pub(crate) const fn set_phase(value: &mut Value, phase: TagPhase) {
+        let life = match phase {
+            TagPhase::Opening => Life::Opening,
+            TagPhase::Established => Life::Established,
+            TagPhase::ClosedBy(Sender::Initiator) => Life::FinInside,
+            TagPhase::ClosedBy(Sender::Responder) => Life::FinOutside,
+            TagPhase::Closed => Life::Closing,
+        };
+        let mut bytes = value.0[2].to_le_bytes();
+        bytes[3] = life as u8;
+        value.0[2] = u64::from_le_bytes(bytes);
     }
 
     /// Decodes a value of [`Mapping::encode`].
@@ -149,8 +170,10 @@ type Writes = ArrayVec<Write, WRITES_MAX>;
 pub(super) const VALUE_FILL: u8 = ENDPOINT_V4 as u8;
 /// Stands for the external endpoint that the store will choose.
 pub(super) const UNCHOSEN: Endpoint = Endpoint::v4([0; 4], 0);
+/// The remote end in the keys of an endpoint-independent mapping.
+pub(crate) const ALL_REMOTES: Endpoint = Endpoint { address: Address::from_words([0; 2]), port: 0 };
 
-/// The two endpoints of a mapping. They determine the keys of its entries.
+/// The endpoints of a mapping. They determine the keys of its entries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ends {
     pub(crate) tenant: TenantId,
@@ -158,16 +181,30 @@ pub(crate) struct Ends {
     pub(crate) protocol: u8,
     pub(crate) inside: Endpoint,
     pub(crate) external: Endpoint,
+    /// The only remote end of the mapping, or [`ALL_REMOTES`].
+    pub(crate) remote: Endpoint,
 }
 
 impl Ends {
-    /// Returns the key of the entry for packets from inside.
-    pub(crate) fn out(&self) -> Key {
-        state_key::nat_out(self.tenant, self.protocol, self.inside)
+    /// Returns the ends of a mapping that has no external endpoint yet.
+    #[inline]
+    pub(super) const fn unchosen(
+        tenant: TenantId,
+        protocol: u8,
+        inside: Endpoint,
+        remote: Endpoint,
+    ) -> Self {
+        Self { tenant, protocol, inside, external: UNCHOSEN, remote }
     }
 
-    fn back(&self) -> Key {
-        state_key::nat_in(self.tenant, self.protocol, self.external)
+    /// Returns the key of the entry for packets from inside.
+    pub(crate) fn out(&self) -> Key {
+        with_remote(state_key::nat_out(self.tenant, self.protocol, self.inside), self.remote)
+    }
+
+    /// Returns the key of the entry for packets from outside.
+    pub(crate) fn back(&self) -> Key {
+        with_remote(state_key::nat_in(self.tenant, self.protocol, self.external), self.remote)
     }
 
     /// Requests a new mapping, with the external endpoint that the store takes. `value_for` returns
@@ -180,7 +217,7 @@ impl Ends {
         [out_s, back_s]: [u32; 2],
         changes: &mut Changes,
     ) {
-        let key = self.out();
+        let key = state_key::nat_out(self.tenant, self.protocol, self.inside);
         changes.conditions.push(Condition::Absent(key));
         changes.writes.push(Write::Take(take));
         changes.writes.push(Write::Put {
@@ -215,6 +252,10 @@ impl Ends {
     pub(crate) fn delete(&self, pool: PoolId, writes: &mut Writes) {
         writes.push(Write::Delete(self.out()));
         writes.push(Write::Delete(self.back()));
+        if self.remote != ALL_REMOTES {
+            // No pool has given out this port.
+            return;
+        }
         let [.., a, b, c, d, high, low] = self.external.to_bytes();
         let endpoint = [a, b, c, d, high, low];
         writes.push(Write::Return { pool, protocol: self.protocol, endpoint });

@@ -27,7 +27,7 @@
 
 use crate::duration;
 pub use crate::functions::nat::mapping::Grant;
-use crate::functions::nat::mapping::{Ends, Mapping, Remote, UNCHOSEN};
+use crate::functions::nat::mapping::{ALL_REMOTES, Ends, Mapping, Remote, UNCHOSEN};
 use crate::functions::nat::mapping_life::Life;
 use crate::functions::nat::nat44::{Inside, Nat, Nat44};
 use crate::functions::nat::nat64::Nat64;
@@ -147,7 +147,7 @@ impl Ask<'_> {
 
     const fn ends(&self, external: Endpoint) -> Ends {
         let Self { tenant, map: Map { protocol, .. }, .. } = *self;
-        Ends { tenant, protocol: *protocol, inside: self.inside(), external }
+        Ends { tenant, protocol: *protocol, inside: self.inside(), external, remote: ALL_REMOTES }
     }
 
     fn wish(&self) -> Wish {
@@ -285,7 +285,10 @@ impl PcpServer {
             let life = Life::Unused;
             let remote = Remote::default();
             let value_for = |to| grant.put_into(Mapping { to, pool, life, remote }.encode());
-            let take = nat.take(map.protocol, &ask.inside(), ask.wish());
+            // A request names no remote end, so only pools for all destinations select it.
+            let flow =
+                FlowTuple { protocol: map.protocol, source: ask.inside(), destination: UNCHOSEN };
+            let take = nat.take(&flow, ask.wish());
             ask.ends(UNCHOSEN).open(take, value_for, ttls, changes);
             return None;
         };

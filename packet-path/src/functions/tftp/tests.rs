@@ -38,7 +38,7 @@ fn transfer(network: &mut Network, side: Side, client: Endpoint, server: Endpoin
 fn answers_pass_the_firewall_and_each_filter() {
     for functions in ["nat tftp", "firewall tftp nat"] {
         for filtering in FILTERINGS {
-            let mut network = Network::new(functions, &format!("nat.filtering = '{filtering}'"));
+            let mut network = Network::new(functions, filtering);
             transfer(&mut network, Inside, CLIENT, SERVER);
         }
     }

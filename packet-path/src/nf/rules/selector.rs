@@ -197,6 +197,11 @@ impl Selector {
         outlines
     }
 
+    /// Returns the side of all selected packets, if they have only one.
+    pub(crate) const fn side(&self) -> Option<Side> {
+        self.direction.side()
+    }
+
     /// Whether this names a type of ICMP that belongs to open flows.
     pub(crate) fn names_answers(&self) -> bool {
         let mut all = IcmpAnswer::EchoReply as u128..=IcmpAnswer::ParameterProblem as u128;

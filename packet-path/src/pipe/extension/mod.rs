@@ -122,7 +122,11 @@ impl PassBuffers {
             to.lasting = from.lasting;
             to.tallied_kinds = from.tallied_kinds;
             to.own_commit = from.own_commit;
-            to.counts.clone_from(&from.counts);
+            // Most packets have no counts, and a copy calls `memcpy` even then.
+            match from.counts.is_empty() {
+                true => to.counts.clear(),
+                false => to.counts.clone_from(&from.counts),
+            }
         }
     }
 }

@@ -11,14 +11,15 @@ use crate::functions::entry_rules::FunctionRules;
 use crate::nf::{Changes, Packet};
 use crate::packet::Transport;
 use crate::pipe::burst::Lane;
+use crate::pipe::deferral::DeferralPass;
 use crate::pipe::fast_path::ReadLog;
 use crate::pipe::flow_order::stateless_key;
 use crate::pipe::fragments::Work;
 use crate::pipe::parking::{Arrived, KnownAnswers};
 use crate::pipe::tenants::TenantChain;
-use crate::pipe::walk::{Counted, Progress, Purpose, Stop};
+use crate::pipe::walk::{AssumedAbsent, Counted, Progress, Purpose, Stop, take_answer};
 use crate::pipe::{Output, Pipe, STAGES_MAX, Stages, SteeredChain};
-use crate::state_access::{ReadAnswer, StateAccess, Token};
+use crate::state_access::{StateAccess, Token};
 use crate::tail::TailSize;
 use crate::verdict::Verdict;
 use nearstate_placement::FlowTuple;
@@ -43,6 +44,9 @@ struct Walker<'a, S> {
     log: &'a mut ReadLog,
     reads: Reads,
     local_memory: Option<&'a mut LocalMemory>,
+    deferral: DeferralPass<'a>,
+    /// Only the first pass assumes that entries are absent. It needs the packet's transport.
+    assumed: Option<(&'a mut AssumedAbsent, Transport)>,
 }
 
 /// What the reads of a pass have given so far.
@@ -95,6 +99,11 @@ impl<S: StateAccess> Walker<'_, S> {
             }
             return Ok((answer.entry.map(|entry| *into = entry).is_some(), answer.valid_until));
         }
+        if let Some((assumed, transport)) = &mut self.assumed
+            && assumed.takes(self.access, self.now, *transport, slot, key)
+        {
+            return Ok((false, Time(u64::MAX)));
+        }
         let known = self.prefetched.filter(|(known, _)| *known == key && slot == self.slot);
         let wanted = (key, known.map_or(KeyHash::UNKNOWN, |(_, hash)| hash));
         let answer = if keeps_alive {
@@ -102,18 +111,15 @@ impl<S: StateAccess> Walker<'_, S> {
         } else {
             self.access.read(self.now, (self.token, slot), wanted, into)
         };
-        match answer {
-            ReadAnswer::Here { found, access, valid_until } => {
-                self.counters.add_accesses(access, 1);
-                Ok((found, valid_until))
-            }
-            ReadAnswer::Later => Err(Stop::ReadPending(*key)),
-            ReadAnswer::Unavailable => Err(Stop::Unavailable),
-        }
+        take_answer(answer, key, self.counters)
     }
 }
 
 impl<S: StateAccess> Reader for Walker<'_, S> {
+    fn show_steps(&mut self, packet: &Packet<'_>, wanted: Wanted<'_>, entry: &mut Entry) {
+        self.deferral.show(packet, wanted.key, entry, wanted.binds);
+    }
+
     fn renew(&mut self, slot: SlotId, key: &Key) {
         self.access.saw((self.now, Tally::ZERO), slot, key);
     }
@@ -173,15 +179,23 @@ impl PassParts<'_> {
         let output = PassOutput { reader: &mut walker, changes, pass, memory };
         let verdict = program.run(input, packet, output);
         pass.tallied_kinds = walker.reads.kinds;
-        let verdict = match verdict {
-            None => return Progress::Stopped(walker.reads.stop),
-            Some(Verdict::Commit) if pass.own_commit.is_some() => return Progress::OwnChanges,
-            Some(Verdict::Commit) => return Progress::Changes,
-            Some(Verdict::Choose) => return Progress::Choice,
-            Some(Verdict::Forward) => Ok(()),
-            Some(Verdict::Drop(reason)) => Err(reason),
+        let decided =
+            |verdict| Progress::Decided { verdict, valid_until: walker.reads.valid_until };
+        let mut progress = match verdict {
+            None => Progress::Stopped(walker.reads.stop),
+            Some(Verdict::Commit) if pass.own_commit.is_some() => Progress::OwnChanges,
+            Some(Verdict::Forward) if walker.deferral.lets_leave(now, changes) => decided(Ok(())),
+            Some(Verdict::Commit | Verdict::Forward) => Progress::Changes,
+            Some(Verdict::Choose) => Progress::Choice,
+            Some(Verdict::Drop(reason)) => decided(Err(reason)),
         };
-        Progress::Decided { verdict, valid_until: walker.reads.valid_until }
+        if let Some((assumed, _)) = walker.assumed {
+            progress = assumed.check(progress, pass.moved_to.unwrap_or(slot), changes);
+        }
+        if !matches!(progress, Progress::Decided { .. }) {
+            pass.decision = None;
+        }
+        progress
     }
 }
 
@@ -217,13 +231,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         }
         let is_plain = lanes.lookups[at].is_plain;
         let mut log = ReadLog::new(is_plain);
-        let Extension {
-            chain: steered,
-            counts: ChainCounts { program, .. },
-            memory,
-            local_memory,
-            ..
-        } = &mut **extension;
+        let mut assumed = AssumedAbsent::default();
+        let Extension { chain: steered, counts, memory, local_memory, .. } = &mut **extension;
         let PassBuffers { passes, writers, .. } = buffers;
         let parking = &self.parking;
         let around = &Around { frame, place: None, parking, flow_order, tails, counters, writers };
@@ -240,12 +249,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             answers: None,
             prefetched: prefetched.as_ref().map(|key| (key, *hash)),
             log: &mut log,
+            deferral: self.deferral.begin(Some(steered), counters),
+            assumed: Some((&mut assumed, parsed.transport)),
             reads: Reads::NONE,
             local_memory: local_memory.as_deref_mut(),
         };
         let packet = Packet::new((frame.as_slice(), frame.side), parsed, tenant, translated);
         let pass = &mut passes[position.index()];
-        let progress = PassParts { chain: steered, program, pass, memory, around }
+        let progress = PassParts { chain: steered, program: &counts.program, pass, memory, around }
             .walk(packet, changes, walker);
         *slot = pass.moved_to.unwrap_or(*slot);
         let is_cacheable = is_plain
@@ -330,6 +341,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             answers: Some(parking.answers(place)),
             prefetched: None,
             log: &mut ReadLog::new(false),
+            deferral: self.deferral.begin(Some(chain), counters),
+            assumed: None,
             reads: Reads::NONE,
             local_memory: local_memory.as_deref_mut(),
         };

@@ -47,6 +47,7 @@ pub(super) struct Draw {
     /// Whether the functions with classes see the addresses inside.
     classes_inside: bool,
     filtering: &'static str,
+    maps_connections: bool,
     method: usize,
 }
 
@@ -83,6 +84,7 @@ impl Draw {
             shares_outside: (nat || nat64) && seed / COMPLETE_ONE_OF % 3 == 2,
             classes_inside: dice.below(3) > 0,
             filtering: FILTERINGS[dice.below(3) as usize],
+            maps_connections: nat && seed % 5 >= 3,
             method: 1 + dice.below(2) as usize,
             functions,
             parts,
@@ -118,6 +120,7 @@ impl Draw {
             (self.has_uplinks && tenant == Tenant::Default, "uplinks"),
             (self.shares_outside, "shared outside"),
             (has_nat, self.filtering),
+            (self.maps_connections, "mapping by connection"),
         ];
         features.into_iter().filter(|(is_drawn, _)| *is_drawn).map(|(_, name)| name.to_owned())
     }
@@ -210,9 +213,10 @@ impl Draw {
         let forwards = Vec::from_iter((1..=1 + u8::from(self.has("forwards"))).map(forward));
         format!(
             "[chain.nat]\naddresses = ['{v4}.0.2/31', '{v4}.0.{}']\nfiltering = '{}'\n\
-             static = [{}]",
+             mapping = '{}'\nstatic = [{}]",
             if number == 1 { "4/30" } else { "0/31" },
             self.filtering,
+            FILTERINGS[if self.maps_connections { 2 } else { 0 }],
             forwards.join(", ")
         )
     }
@@ -234,6 +238,10 @@ impl Draw {
              [chain.firewall]\nrules = {rules:?}",
             100 + number
         )];
+        // Connections then meet both values, and keep the one of their SYN.
+        if number % 3 != 2 {
+            lines.push("check_handshake = false".to_owned());
+        }
         if self.has("half-open") {
             lines.push("half_open = { budget = 10000, timeout_s = 120 }".to_owned());
         }

@@ -10,7 +10,7 @@
 use super::FlowMachine;
 use super::plan::{Change, Plan};
 use super::tenants::ports::Owner;
-use crate::key::{Key, Value};
+use crate::key::{Endpoint, Key, Value};
 use crate::pools::spec::PoolSpec;
 use crate::pools::{SlotPool, port_class};
 use crate::types::{LogIndex, SlotId, TenantId};
@@ -61,7 +61,7 @@ impl HeldBlock {
 pub enum Held {
     /// A port block.
     Block(HeldBlock),
-    /// An entry of the reader's kind for a protocol without ports. A removed one has no value.
+    /// An entry for a protocol without ports, or for one connection. A removed one has no value.
     Entry(SlotId, Key, Value),
 }
 
@@ -128,6 +128,8 @@ impl HoldingFeed {
 pub(crate) struct Tap {
     /// The kind of entries that the reader follows. 0 without a reader.
     kind: AtomicU8,
+    /// The reader also follows the entries of this kind that have two endpoints.
+    connection_kind: AtomicU8,
     queue: Mutex<Weak<Queue>>,
     /// The log entry that the machine applies.
     pub(super) index: LogIndex,
@@ -142,6 +144,8 @@ impl Tap {
     #[inline]
     fn follows(&self, key: &Key) -> bool {
         key.kind() == self.kind.load(Ordering::Relaxed) && port_class(key.protocol()).is_none()
+            || key.kind() == self.connection_kind.load(Ordering::Relaxed)
+                && key.ends().1 != Endpoint::default()
     }
 
     pub(super) fn tell_block(&self, block: HeldBlock, is_given: bool) {
@@ -166,6 +170,11 @@ impl Tap {
 }
 
 impl FlowMachine {
+    /// Lets later feeds have the entries of this kind with two endpoints.
+    pub(crate) fn follow_connections(&self, kind: u8) {
+        self.tap.connection_kind.store(kind, Ordering::Relaxed);
+    }
+
     /// Starts a feed in place of an earlier one. Besides blocks it has the entries of this kind for
     /// protocols without ports. Scans the table.
     pub(crate) fn follow_holdings(&self, kind: u8, wall_ms: fn() -> u64) -> HoldingFeed {

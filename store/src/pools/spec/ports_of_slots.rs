@@ -32,7 +32,8 @@ impl PoolSpec {
     pub fn blocks_of(&self, slot: SlotId) -> Range<u32> {
         let edge = |slot: u64| {
             // The first block b with b * slots / blocks >= slot.
-            (slot * u64::from(self.blocks())).div_ceil(u64::from(self.slots)) as u32
+            (slot.min(self.slots.into()) * u64::from(self.blocks())).div_ceil(u64::from(self.slots))
+                as u32
         };
         edge(u64::from(slot.0))..edge(u64::from(slot.0) + 1)
     }

@@ -58,7 +58,9 @@ pub(super) fn replicas(site: &mut Site) {
     let hashes = site.until("store hash", |report| list(&report["shards"]).iter().all(agree));
     let ports = list(&hashes["shards"]).iter().map(|it| &it["replicas"][0]["ports"]);
     let ports = ports.filter(|it| it.is_object()).map(|it| number(&it["live"]));
-    assert_eq!(ports.sum::<u64>(), all_flows(site));
+    let unpooled = site.tenant_flows.iter().filter(|it| items::maps_connections(&site.size, *it.0));
+    let unpooled: u64 = unpooled.map(|(_, flows)| flows.len() as u64).sum();
+    assert_eq!(ports.sum::<u64>() + unpooled, all_flows(site));
     let verified = site.json("store verify");
     assert_eq!(list(&verified["shards"]).len(), list(&hashes["shards"]).len());
     assert!(list(&verified["shards"]).iter().all(|it| number(&it["agreeing"]) > 1));

@@ -22,9 +22,11 @@ pub(super) fn lists(site: &mut Site) {
         for (number, flows) in &site.tenant_flows {
             let tenant = item(&report["tenants"], "name", &items::tenant(*number));
             assert_eq!(tenant["vlans"], json!([items::vlan(*number)]), "{tenant}");
+            let in_blocks =
+                if items::maps_connections(&site.size, *number) { 0 } else { flows.len() };
             assert_eq!(
                 tenant["ports"],
-                (flows.len() as u32).next_multiple_of(BLOCK_PORTS),
+                (in_blocks as u32).next_multiple_of(BLOCK_PORTS),
                 "{tenant}"
             );
             assert!(tenant["entries"].as_u64() >= Some(3 * flows.len() as u64), "{tenant}");

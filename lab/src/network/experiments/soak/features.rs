@@ -80,6 +80,7 @@ pub(super) const FEATURES: &[Feature] = &[
     KERNEL_PATH,
     TENANTS,
     TENANT_CHECKS,
+    SHORT_CONNECTIONS,
 ];
 
 const fn path(from: Host, source: &'static str, to: Host, destination: &'static str) -> Path {
@@ -509,11 +510,30 @@ const TENANT_CHECKS: Feature = Feature {
     ..EMPTY
 };
 
+const FROM_SHOP: Path = path(SHOP.host, "10.1.0.2", Servers, "192.0.2.10:7000");
+
+/// The same tenant has one wait for each connection, and a NAT for servers with a named pool.
+const SHORT_CONNECTIONS: Feature = Feature {
+    name: "short connections",
+    clients: &[download("HTTP, named pool", SHOP.host, "$CURL 192.0.2.10/file")],
+    connections: &[
+        connection("out, server NAT", Pace::Steady, FROM_SHOP),
+        connection("out, server NAT, renewed", Pace::Renewed, FROM_SHOP),
+    ],
+    metric: "nearstate_events_total{event=\"deferred_commits\"",
+    ..EMPTY
+};
+
 /// Returns the file of the tenant with a health check. Its `fall` outlasts each fault.
 pub(super) fn shop() -> String {
     format!(
         "name = 'shop'\n[router.inside]\nvlan = {}\naddresses = ['{}/24']\n\
-         [chain]\nfunctions = ['load-balancer']\n[[chain.load_balancer.service]]\n\
+         [chain]\nfunctions = ['firewall', 'nat', 'load-balancer']\n\
+         firewall = {{ rules = ['allow in tcp port 7000'], check_handshake = false }}\n\
+         service_timeout = [{{ protocol = 'tcp', port = 80, transitory_s = 30 }}]\n\
+         [chain.nat]\naddresses = ['203.0.113.27']\nmapping = 'address-and-port-dependent'\n\
+         pool = [{{ name = 'web', addresses = ['203.0.113.28'], match = ['out tcp port 80'] }}]\n\
+         [[chain.load_balancer.service]]\n\
          protocol = 'tcp'\naddress = '{}'\nbackends = [{{ endpoint = '10.1.0.2:7000' }}]\n\
          check = {{ fall = 20, when_all_down = 'reject' }}\n",
         SHOP.vlan, SHOP.gateway, TO_SHOP.destination

@@ -64,7 +64,10 @@ impl Search<'_> {
         // A firewall knows each connection, and the host of a mapping must not send past it.
         let mut functions = self.chain.chain().built_in().iter();
         let has_firewall = functions.any(|it| matches!(it, Function::Firewall(_)));
-        if KeyKind::of(key) == Some(KeyKind::NatOut) && !has_firewall {
+        if KeyKind::of(key) == Some(KeyKind::NatOut)
+            && !has_firewall
+            && state_key::remote_of(key).is_none()
+        {
             let source = known(key.ends().0);
             let destination = known(Mapping::decode(value).to);
             let directions = Some([
@@ -142,7 +145,9 @@ fn guesses(key: &Key, value: &Value) -> Vec<Arriving> {
             let outbound = if is_reversed { tuple.reversed() } else { tuple };
             vec![from(Side::Inside, outbound), from(Side::Outside, outbound.reversed())]
         }
-        (Some(KeyKind::NatFilter | KeyKind::HairpinOut), _) => vec![from(Side::Inside, tuple)],
+        (Some(KeyKind::NatOut | KeyKind::NatFilter | KeyKind::HairpinOut), _) => {
+            vec![from(Side::Inside, tuple)]
+        }
         (Some(KeyKind::BalanceReply), _) => vec![from(Side::Inside, tuple.reversed())],
         (Some(KeyKind::Balance), _) => vec![from(Side::Outside, tuple)],
         _ if key.kind() == SOURCE_PORT => vec![from(Side::Inside, tuple.reversed())],
@@ -157,10 +162,10 @@ fn guesses(key: &Key, value: &Value) -> Vec<Arriving> {
 }
 
 fn is_of_one_connection(key: &Key) -> bool {
-    use KeyKind::{Balance, Firewall, HairpinOut};
+    use KeyKind::{Balance, Firewall, HairpinOut, NatOut};
     let (first, second) = key.ends();
     key.protocol() == tcp::PROTOCOL
         && first.port != 0
         && second.port != 0
-        && matches!(KeyKind::of(key), Some(Firewall | Balance | HairpinOut) | None)
+        && matches!(KeyKind::of(key), Some(Firewall | Balance | HairpinOut | NatOut) | None)
 }

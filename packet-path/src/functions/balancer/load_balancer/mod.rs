@@ -19,9 +19,9 @@
 //! from a backend.
 //!
 //! ```text
-//! byte  0                 16         18     19     20     24      32         40
-//!       address           port       phase  memo   zero   epoch   revision   zero
-//!       16, IPv4-mapped   2, network 1      1      4      8, LE   8, LE      24
+//! byte  0                 16         18     19     20     24      32         40    48
+//!       address           port       phase  memo   zero   epoch   revision   tag   counts
+//!       16, IPv4-mapped   2, network 1      1      4      8, LE   8, LE      8     16
 //! ```
 //!
 //! In `balance` the endpoint is the backend, in `balance-reply` the virtual endpoint. The epoch is

@@ -16,6 +16,7 @@ use crate::extension::{
     CachedPacket, Call, Counter, Halt, PacketFunction, SettingsError, Setup, Term,
 };
 use crate::functions::firewall;
+use crate::functions::service_lifetimes::ServiceLifetimes;
 use crate::nf::rules::Selector;
 use arrayvec::ArrayVec;
 use nearstate_placement::Side;
@@ -47,7 +48,9 @@ pub(super) fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
     }
     let limits = selected_limits(&section.limits, setup)?;
     let skipped = setup.counter(&SKIPPED, "");
-    let admission = Admission { limits: limits.into(), budget, skipped };
+    // The chain reports wrong tables itself.
+    let lifetimes = ServiceLifetimes::of(chain).ok().flatten().map(Arc::new);
+    let admission = Admission { limits: limits.into(), budget, lifetimes, skipped };
     if !section.limits.is_empty() && chain.services().iter().any(|it| it.check.is_some()) {
         let transitory_s = chain.timeouts.tcp_transitory_s;
         setup.wrap("chain", DeadBackend { admission: admission.clone(), transitory_s });
@@ -108,6 +111,8 @@ struct Budget {
 pub(super) struct Admission {
     limits: Arc<[Selected]>,
     budget: Option<Budget>,
+    /// A unit must not outlast its flow.
+    lifetimes: Option<Arc<ServiceLifetimes>>,
     skipped: Counter,
 }
 
@@ -122,6 +127,9 @@ impl PacketFunction for Admission {
             // `half_open` finds the flow by this condition.
             passage.require_unchanged(call)?;
             turn.ttl_s = turn.ttl_s.map(|_| budget.timeout_s);
+        }
+        if let Some(lifetimes) = &self.lifetimes {
+            turn.ttl_s = turn.ttl_s.map(|it| lifetimes.shortened(&passage.key, &turn.after, it));
         }
         let claims = self.claims(&turn, call);
         if turn.ttl_s.is_some() {

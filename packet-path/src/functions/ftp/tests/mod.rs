@@ -36,7 +36,7 @@ fn all_modes_pass_a_nat_with_each_filter_in_both_directions() {
     let ports = "ftp.ports = [21, 2121, 21]";
     for (functions, rules) in [("nat ftp", ""), (ALL, ALLOW)] {
         for filtering in FILTERINGS {
-            let more = format!("nat.filtering = '{filtering}'\n{FORWARD}{rules}{ports}");
+            let more = format!("{filtering}\n{FORWARD}{rules}{ports}");
             client_inside(functions, &more).transfer(&Mode::ALL);
             let neighbour = Host::new(Inside, end("10.0.0.1:4000"), end("198.51.100.1:2121"));
             for client in [visitor("198.51.100.1:2121"), neighbour] {

@@ -17,8 +17,9 @@
 //! An inside host with a static mapping of a whole address uses that address. The NAT refuses
 //! packets that have to change their IP version, and protocols with a check over the addresses.
 
-use super::{Inside, Nat, Nat44, Way};
+use super::{Inside, Nat, Nat44, Way, connections};
 use crate::functions::balancer::load_balancer::{Choice, Phase};
+use crate::functions::nat::mapping::Ends;
 use crate::nf::state_key::{self, KeyKind};
 use crate::nf::{Changes, Packet};
 use crate::verdict::DropReason;
@@ -88,6 +89,9 @@ impl Candidate {
     /// Requests the mapping.
     pub fn ask(&self, changes: &mut Changes) {
         let Self { out, back, ttl_s } = *self;
+        if KeyKind::of(&back) == Some(KeyKind::NatIn) {
+            return connections::set_external(&out, &back, changes);
+        }
         let (_, inside) = out.ends();
         let (_, external) = back.ends();
         for (key, to) in [(out, external), (back, inside)] {
@@ -107,9 +111,21 @@ pub(crate) fn candidate(
     tuple: &FlowTuple,
     number: usize,
 ) -> Option<Candidate> {
+    if tuple.has_ports() && nat.maps_connections {
+        let FlowTuple { protocol, source: inside, destination: remote } = *tuple;
+        let external = nat.external_for(steering, tuple, number)?;
+        let ends = Ends { tenant, protocol, inside, external, remote };
+        // The NAT has requested the entries with their lifetimes.
+        return Some(Candidate { out: ends.out(), back: ends.back(), ttl_s: 0 });
+    }
     let addresses = nat.rows().flat_map(|row| row.addresses().iter().map(move |one| (row, *one)));
-    let home = home(nat, steering, tenant, tuple);
+    let home = match nat.address_for(tuple, 0).filter(|_| nat.maps_connections) {
+        Some(own) => addresses.clone().position(|(_, address)| address == own)?,
+        None => home(nat, steering, tenant, tuple),
+    };
+    let pool = nat.pools.as_ref().map(|pools| pools.of(tuple));
     let in_order = addresses.clone().skip(home).chain(addresses.take(home));
+    let in_order = in_order.filter(|(_, address)| pool.is_none_or(|pool| pool.holds(*address)));
     let mut open = in_order.filter(|(row, address)| row.is_open(*address)).take(ADDRESSES_TRIED);
     let external = Endpoint::v4(open.nth(number)?.1.octets(), 0);
     let back = FlowTuple { source: tuple.destination, destination: external, ..*tuple };
@@ -118,6 +134,11 @@ pub(crate) fn candidate(
         back: key_in(tenant, &back),
         ttl_s: nat.timeouts.of_protocol(tuple.protocol),
     })
+}
+
+/// Returns why a flow is dropped if other hosts have all its candidates.
+pub(crate) fn all_taken(tuple: &FlowTuple) -> DropReason {
+    if tuple.has_ports() { DropReason::PortsExhausted } else { DropReason::AddressTaken }
 }
 
 /// Returns the index in the first row of the address that a host's ports are on. If the host's slot

@@ -8,7 +8,7 @@
 //! transaction writes both and takes the port, so neither entry exists without the other, and no
 //! port has two holders (RFC 4787 REQ-3). All remote ends may send to a mapping, unless a
 //! [`NatFilter`](crate::functions::nat::nat_filter::NatFilter) or a firewall behind the NAT drops
-//! their packets (REQ-8).
+//! their packets (REQ-8). A NAT44 may instead have a mapping for each connection (`connections`).
 //!
 //! The NAT never creates, refreshes or ends a mapping because of an ICMP error (RFC 4787 REQ-12,
 //! RFC 5508 REQ-6) or of a packet from outside. It never selects a port itself: the store's pool
@@ -37,17 +37,21 @@
 //! [`crate::functions::nat::mapping`] defines the layout of the entries. A host may also request a
 //! mapping ([`crate::functions::nat::pcp`]); the entries then contain that grant.
 
+pub(crate) mod address_pools;
 pub mod by_address;
+mod connections;
 mod hosts;
 mod listener;
+mod take;
 #[cfg(test)]
 mod tests;
 mod uplinks;
+mod words;
 
-use crate::functions::nat::mapping::{Ends, Grant, UNCHOSEN};
+use crate::functions::nat::mapping::{ALL_REMOTES, Ends, Grant};
 pub use crate::functions::nat::mapping::{Mapping, Remote};
 use crate::functions::nat::mapping_life::{self, Life};
-use crate::nf::state_key::{self, KeyKind};
+use crate::nf::state_key;
 use crate::nf::timeouts::{DNS_PORT, Timeouts};
 use crate::nf::topology::{Topology, Zones};
 use crate::nf::{Changes, NetworkFunction, Packet};
@@ -56,13 +60,13 @@ use crate::packet::headers::udp;
 use crate::packet::parsed::Transport;
 use crate::packet::prefix::Prefix;
 use crate::verdict::{DropReason, Verdict};
+use address_pools::AddressPools;
 use core::net::Ipv4Addr;
 use nearstate_placement::{FlowTuple, Side, StaticMap};
-use nearstate_store::{
-    Condition, Endpoint, Entry, Fill, Key, PoolSpec, Take, TenantId, Time, Value, Wish, Write,
-};
+use nearstate_store::{Condition, Endpoint, Entry, Fill, Key, PoolSpec, Time, Wish, Write};
 use std::sync::Arc;
 use uplinks::RowUplinks;
+pub(crate) use words::describe;
 
 /// How the NAT handles a packet, as far as that is known without state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,6 +139,9 @@ pub struct Nat<I> {
     pub(super) zones: Option<Arc<Zones>>,
     /// `None` if new mappings have no choice of an uplink.
     uplinks: Option<Arc<RowUplinks>>,
+    /// `None` if the shards alone choose the address of a new mapping.
+    pools: Option<Arc<AddressPools>>,
+    maps_connections: bool,
 }
 
 /// The largest number of destination prefixes without translation.
@@ -185,6 +192,8 @@ impl<I: Inside> Nat<I> {
             untranslated,
             zones: None,
             uplinks: None,
+            pools: None,
+            maps_connections: false,
         }
     }
 
@@ -320,20 +329,15 @@ impl<I: Inside> Nat<I> {
         };
         let mapping = |to| Mapping { to, pool, life, remote }.encode();
         let ttl_s = self.ttl_s(protocol, life);
-        let ends = Ends { tenant: packet.tenant, protocol, inside, external: UNCHOSEN };
-        let take = self.take(protocol, &inside, Wish::Any);
+        let ends = Ends::unchosen(packet.tenant, protocol, inside, ALL_REMOTES);
+        if self.maps_connections {
+            self.map_connection(Ends { remote: packet.tuple().destination, ..ends }, life, changes);
+            return Verdict::Choose;
+        }
+        let take = self.take(&FlowTuple { protocol, ..*packet.tuple() }, Wish::Any);
         // The `nat-in` entry needs no lifetime, because it ends with the `nat-out` entry.
         ends.open(take, mapping, [ttl_s, 0], changes);
         Verdict::Commit
-    }
-
-    /// Returns the request for an external port of an inside endpoint.
-    pub(crate) fn take(&self, protocol: u8, inside: &Endpoint, wish: Wish) -> Take {
-        let pool = self.pool.nat();
-        let holder = self.pool.holder_of(&inside.address);
-        // The pipe replaces `dice` by a random number.
-        let take = Take { pool, protocol, holder, like_port: inside.port, dice: 0, wish };
-        self.uplinks.as_ref().map_or(take, |uplinks| uplinks.steer(take))
     }
 
     /// Returns the lifetime of a mapping that is in use, counted from the host's last packet.
@@ -360,9 +364,7 @@ impl<I: Inside> Nat<I> {
         let Some(turn) = turn else { return };
         let remote = if turn.is_followed { to } else { mapping.remote };
         let moved = Mapping { life: turn.life, remote, ..*mapping };
-        let key = state_key::nat_out(packet.tenant, 6, packet.tuple().source);
-        changes.conditions.push(Condition::Version(key, entry.version));
-        self.move_on(packet.tenant, packet.tuple().source, mapping.to, moved, changes);
+        self.move_on(packet, entry, moved, changes);
     }
 
     /// Updates the phase of a mapping after a TCP segment from outside.
@@ -384,24 +386,23 @@ impl<I: Inside> Nat<I> {
             return;
         }
         let moved = Mapping { life: turn.life, ..*mapping };
-        let external = packet.tuple().destination;
-        let key = state_key::nat_in(packet.tenant, 6, external);
-        changes.conditions.push(Condition::Version(key, entry.version));
-        self.move_on(packet.tenant, mapping.to, external, moved, changes);
+        self.move_on(packet, entry, moved, changes);
     }
 
     /// Requests that both entries of a TCP mapping are written.
-    fn move_on(
-        &self,
-        tenant: TenantId,
-        inside: Endpoint,
-        external: Endpoint,
-        mapping: Mapping,
-        changes: &mut Changes,
-    ) {
+    fn move_on(&self, packet: &Packet<'_>, entry: &Entry, mapping: Mapping, changes: &mut Changes) {
+        let FlowTuple { source, destination, .. } = *packet.tuple();
+        let [inside, external, remote] = match packet.side {
+            Side::Inside => [source, mapping.to, destination],
+            Side::Outside => [mapping.to, destination, source],
+        };
+        let remote = if self.maps_connections { remote } else { ALL_REMOTES };
+        let ends = Ends { tenant: packet.tenant, protocol: 6, inside, external, remote };
+        let key = if packet.side == Side::Inside { ends.out() } else { ends.back() };
+        changes.conditions.push(Condition::Version(key, entry.version));
         let value_for = |to| Mapping { to, ..mapping }.encode();
         let ttls = [self.ttl_s(6, mapping.life), 0];
-        Ends { tenant, protocol: 6, inside, external }.put(value_for, ttls, &mut changes.writes);
+        ends.put(value_for, ttls, &mut changes.writes);
     }
 
     /// Updates a mapping when its host sends the first packet through it, or the first one to
@@ -472,6 +473,7 @@ impl<I: Inside> NetworkFunction for Nat<I> {
         let tenant = packet.tenant;
         let tuple = packet.tuple();
         match self.way(packet, tuple) {
+            Way::Out | Way::In if self.maps_connections => Some(connections::key_of(packet)),
             Way::Out => {
                 let protocol = I::external_protocol(tuple.protocol);
                 Some(state_key::nat_out(tenant, protocol, tuple.source))
@@ -513,27 +515,6 @@ impl<I: Inside> NetworkFunction for Nat<I> {
             return Verdict::Forward;
         }
         self.process_without_entry(packet, changes)
-    }
-}
-
-/// Describes an entry of a mapping, or its absence, to operators.
-pub(crate) fn describe(key: &Key, value: Option<&Value>) -> String {
-    let (end, _) = key.ends();
-    let mapping = value.map(Mapping::decode);
-    let is_out = KeyKind::of(key) == Some(KeyKind::NatOut);
-    match (is_out, mapping) {
-        (true, Some(Mapping { to, pool, life, .. })) => {
-            let asked = value.and_then(Grant::of).filter(|grant| grant.lifetime_s > 0);
-            let asked = asked.map(|grant| format!("; requested by PCP for {} s", grant.lifetime_s));
-            let life = life.name();
-            let asked = asked.unwrap_or_default();
-            format!("inside endpoint {end} is mapped to {to} of {pool}; {life}{asked}")
-        }
-        (true, None) => format!("inside endpoint {end} has no mapping"),
-        (false, Some(Mapping { to, .. })) => {
-            format!("external endpoint {end} belongs to inside endpoint {to}")
-        }
-        (false, None) => format!("external endpoint {end} belongs to no inside endpoint"),
     }
 }
 

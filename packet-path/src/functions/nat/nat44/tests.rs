@@ -5,15 +5,19 @@ use crate::chain::Chain;
 use crate::config::chain::ChainConfig;
 use crate::functions::nat::mapping::VALUE_FILL;
 use crate::functions::nat::test_model;
+use crate::nf::state_key::KeyKind;
 use crate::nf::test_store::{ACK, FIN, RST, SYN, TestStore, echo, end, error, parsed, tcp, udp};
 use crate::packet::parsed::Parsed;
 use nearstate_placement::FlowTuple;
 use nearstate_store::{PoolId, SlotId, TenantId, Version};
+use nearstate_store::{Take, Value};
 use proptest::prelude::*;
 
 mod by_address;
+mod connections;
 mod exceptions;
 mod lives;
+mod named_pools;
 mod rows;
 
 const SLOTS: u32 = 16;

@@ -4,7 +4,7 @@
 //! so all nodes send its packets by the same uplink.
 
 use crate::nf::topology::Uplink;
-use nearstate_store::{Address, PoolSpec, Take};
+use nearstate_store::{Address, PoolSpec};
 use std::sync::Arc;
 
 /// The uplinks of a NAT's rows.
@@ -39,10 +39,10 @@ impl RowUplinks {
         (open.count_ones() > 1).then(|| Self { uplinks: uplinks.clone(), rows_of, open })
     }
 
-    /// Lets a take avoid the rows of uplinks that are down, unless that leaves none.
-    pub(super) fn steer(&self, take: Take) -> Take {
+    /// Returns the rows of uplinks that are down, unless none of the `allowed` ones would be left.
+    pub(super) fn avoided_among(&self, allowed: u64) -> u64 {
         let down = self.uplinks.iter().zip(&self.rows_of).filter(|(uplink, _)| uplink.is_down());
         let avoided = down.fold(0, |all, (_, rows)| all | rows);
-        if avoided == 0 || avoided == self.open { take } else { take.avoiding(avoided as u16) }
+        if allowed & self.open & !avoided == 0 { 0 } else { avoided }
     }
 }

@@ -112,6 +112,8 @@ impl<I: Inside> NatFilter<I> {
     #[must_use]
     pub fn new(nat: &Nat<I>, filtering: Filtering, timeouts: Timeouts) -> Option<Self> {
         let is_for_all_ports = match filtering {
+            // Such a mapping is itself the permission for its remote end.
+            _ if nat.maps_connections() => return None,
             Filtering::EndpointIndependent => return None,
             Filtering::AddressDependent => true,
             Filtering::AddressAndPortDependent => false,

@@ -1,0 +1,26 @@
+//! The request for an external port, which names the rows of the flow's pool and uplinks.
+
+use super::{Inside, Nat};
+use nearstate_placement::FlowTuple;
+use nearstate_store::{Take, Wish};
+
+impl<I: Inside> Nat<I> {
+    /// Returns the request for an external port, for a flow with its external protocol.
+    #[inline]
+    pub(crate) fn take(&self, flow: &FlowTuple, wish: Wish) -> Take {
+        let FlowTuple { protocol, source, .. } = *flow;
+        let holder = self.pool.holder_of(&source.address);
+        // The pipe replaces `dice` by a random number.
+        let take =
+            Take { pool: self.pool.nat(), protocol, holder, like_port: source.port, dice: 0, wish };
+        if self.pools.is_none() && self.uplinks.is_none() { take } else { self.narrow(take, flow) }
+    }
+
+    /// Keeps a take from other pools, and from uplinks that are down unless that leaves no row.
+    #[inline(never)]
+    fn narrow(&self, take: Take, flow: &FlowTuple) -> Take {
+        let allowed = self.pools.as_ref().map_or(u64::MAX, |pools| pools.of(flow).rows);
+        let avoided = !allowed | self.uplinks.as_ref().map_or(0, |it| it.avoided_among(allowed));
+        if avoided == 0 { take } else { take.avoiding(avoided as u16) }
+    }
+}
