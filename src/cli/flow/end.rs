@@ -15,8 +15,8 @@ use std::process::ExitCode;
 #[command(override_usage = "nearstate end [OPTIONS] <PROTOCOL> <IP:PORT> [IP:PORT]\n       \
     nearstate end [OPTIONS] --host <IP>")]
 #[command(
-    after_help = "With both endpoints, only the entries of that flow end. A NAT mapping stays, \
-    because other flows of its host may use it. With one endpoint, all its entries end, its NAT \
+    after_help = "With both endpoints, only the entries of that flow end. A NAT mapping stays \
+    if other flows of its host may use it. With one endpoint, all its entries end, its NAT \
     mapping too; with a server's endpoint, the flows of all its clients. Change the firewall rules \
     first: otherwise the next first packet opens the flow again. Nodes with a [router] reset \
     both ends of a TCP connection. Exit code 1 if there was nothing to end, if an \
