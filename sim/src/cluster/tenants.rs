@@ -14,7 +14,6 @@ use crate::traffic::wires::{Tenant, WireOutcome};
 use futures::FutureExt as _;
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::service::store_half::StoreHalf;
-use nearstate_nf_node::verdict::DropReason;
 use nearstate_store::NodeId;
 use std::sync::{Arc, OnceLock};
 
@@ -229,35 +228,46 @@ impl Cluster {
         self.judge_routed(ends);
     }
 
-    /// Whether a node has dropped a packet for an address that only later settings have. It has
-    /// just started or is cut off, and the host repeats the packet.
-    fn may_lack_address(&mut self, tenant: Tenant, version: u64, outcome: &WireOutcome) -> bool {
-        if !matches!(outcome, WireOutcome::Dropped { class: DropReason::SameSide, .. }) {
+    /// Returns the number of the script's document in a version of a tenant's settings.
+    fn document_in(&mut self, tenant: Tenant, version: u64) -> usize {
+        match tenant {
+            Tenant::Default => self.document_of(version),
+            Tenant::Other => self.file_of(version),
+        }
+    }
+
+    /// Whether a packet goes to an address that this version lacks, and a later one has.
+    fn needs_later_version(&mut self, tag: u64, tenant: Tenant, version: u64) -> bool {
+        let lacks_address = |cluster: &mut Self, version| {
+            let document = cluster.document_in(tenant, version);
+            cluster.play.as_ref().is_some_and(|play| play.lacks_destination(tag, document))
+        };
+        if !lacks_address(self, version) {
             return false;
         }
         self.note_tenant_files();
         let common = &self.simulation.common;
-        let is_later = |known: &u64| *known > version;
-        match tenant {
+        let known: Vec<u64> = match tenant {
             Tenant::Default => {
-                common.settings_log.documents(common.maps.cluster()).keys().any(is_later)
+                common.settings_log.documents(common.maps.cluster()).keys().copied().collect()
             }
-            Tenant::Other => self.tenants.files.keys().any(is_later),
-        }
+            Tenant::Other => self.tenants.files.keys().copied().collect(),
+        };
+        known.into_iter().any(|later| later > version && !lacks_address(self, later))
     }
 
     /// Gives the ends of packets at nodes with routers to the script.
     pub(super) fn judge_routed(&mut self, ends: Vec<RoutedEnd>) {
         for RoutedEnd { at, tag, versions, outcome } in ends {
             let Some(tenant) = self.play.as_ref().map(|play| play.tenant_of(tag)) else { return };
-            let document = match (tenant, versions[tenant as usize]) {
-                // A starting node takes packets before it has its tenants. Hosts repeat them.
-                (_, None) if matches!(outcome, WireOutcome::Dropped { .. }) => continue,
-                (_, None) => 0,
-                (_, Some(version)) if self.may_lack_address(tenant, version, &outcome) => continue,
-                (Tenant::Default, Some(version)) => self.document_of(version),
-                (Tenant::Other, Some(version)) => self.file_of(version),
-            };
+            let version = versions[tenant as usize];
+            // A node takes packets before it has its tenants or a new address. Hosts repeat them.
+            if matches!(outcome, WireOutcome::Dropped { .. })
+                && version.is_none_or(|version| self.needs_later_version(tag, tenant, version))
+            {
+                continue;
+            }
+            let document = version.map_or(0, |version| self.document_in(tenant, version));
             if let Some(play) = &mut self.play {
                 play.on_wire(at, tag, document, outcome);
             }

@@ -12,6 +12,7 @@ use crate::traffic::wires::{self, Attachment, Tenant, Wire, WireOutcome};
 use crate::{log, words};
 use core::fmt;
 use nearstate_nf_node::extension::Refused;
+use nearstate_nf_node::packet::parse;
 use nearstate_placement::Side;
 use nearstate_placement::system::records::{RecordChange, Records};
 use nearstate_store::{Entry, Key, NodeId, Time};
@@ -251,6 +252,14 @@ impl Play {
     /// Returns the number of a packet's talk, if most packets of that talk go to one node.
     pub(crate) fn steady_talk_of(&self, tag: u64) -> Option<usize> {
         Some(self.talk_of(tag)).filter(|talk| self.script.keeps_node(*talk))
+    }
+
+    /// Whether a packet goes to an external address that only other documents have.
+    pub(crate) fn lacks_destination(&self, tag: u64, document: usize) -> bool {
+        let sent = &self.hosts.packets[(tag - SCRIPTED.start) as usize].sent;
+        let (_, frame) = Wire::untag(sent.side, sent.frame.clone());
+        let destination = parse(&frame).ok().and_then(|it| it.tuple.destination.ipv4());
+        destination.is_some_and(|address| self.script.lacks_address(document, address))
     }
 
     /// Returns the tenant that must decide on a packet.

@@ -17,6 +17,7 @@ mod signatures;
 mod together;
 
 use crate::traffic::packet_settings::RoutedSettings;
+use core::net::Ipv4Addr;
 pub use coverage::{Coverage, TalkCounts};
 use hosts::{Fate, Hosts, Step, Verdict};
 pub(crate) use hosts::{Play, Sending};
@@ -85,6 +86,11 @@ trait Script {
 
     /// Whether most packets of a talk go to one node, as behind a switch.
     fn keeps_node(&self, _talk: usize) -> bool {
+        false
+    }
+
+    /// Whether an external address is only in other documents than this one.
+    fn lacks_address(&self, _document: usize, _address: Ipv4Addr) -> bool {
         false
     }
 

@@ -2,6 +2,7 @@
 
 use crate::dice::Dice;
 use crate::traffic::wires::{self, Attachment, Tenant};
+use core::net::Ipv4Addr;
 use nearstate_nf_node::extension::definitions;
 
 /// One of this many seeds has all functions and their parts, zones and uplinks.
@@ -30,6 +31,15 @@ pub(super) const SECOND_UPLINK: [&str; 3] = ["198.18.0.2/31", "198.18.4.0/24", "
 /// Returns the beginnings of a tenant's external addresses, of IPv4 and of IPv6.
 pub(super) const fn external(tenant: Tenant) -> [&'static str; 2] {
     [["198.18", "2001:db8:80"], ["198.19", "2001:db8:81"]][tenant as usize]
+}
+
+/// Whether only the NATs of the other documents have an address.
+pub(super) const fn nat_lacks(document: usize, address: Ipv4Addr) -> bool {
+    match address.octets() {
+        [198, 18 | 19, 0, 0..2] => document == 1,
+        [198, 18 | 19, 0, 4..8] => document != 1,
+        _ => false,
+    }
 }
 
 /// What a seed has drawn.

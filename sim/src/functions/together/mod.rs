@@ -15,6 +15,7 @@ use crate::traffic::packet_settings::RoutedSettings;
 use crate::traffic::wires::{Tenant, Wire};
 use cases::{Case, Conversation, Ends};
 use comparison::Facts;
+use core::net::Ipv4Addr;
 use draw::{DOCUMENTS, Draw};
 use nearstate_nf_node::packet::headers::tcp::flags::{FIN, SYN};
 use nearstate_nf_node::packet::parse;
@@ -308,6 +309,10 @@ impl Script for Together {
                 case.route.name,
             );
         }
+    }
+
+    fn lacks_address(&self, document: usize, address: Ipv4Addr) -> bool {
+        draw::nat_lacks(document, address)
     }
 
     fn on_verdict(&mut self, hosts: &mut Hosts, verdict: &Verdict) {
