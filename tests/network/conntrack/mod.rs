@@ -159,7 +159,10 @@ impl Setup {
         let states = (0..).map(|number| states.get(&number).map_or("NONE", String::as_str));
         let results = conversations.iter().zip(states).zip(self.survivors(conversations, level));
         let wrong = results.filter(|((segments, state), survives)| {
-            *survives != (*state == "ESTABLISHED") && !self.may_differ(segments, state)
+            let stays_open = level == LEVELS[1] && *survives && reopens_unclosed(segments, state);
+            *survives != (*state == "ESTABLISHED")
+                && !stays_open
+                && !self.may_differ(segments, state)
         });
         let ((segments, state), _) = wrong.min_by_key(|((segments, _), _)| segments.len())?;
         let Self { functions, client_side, tables } = self;
@@ -214,6 +217,14 @@ impl Setup {
         };
         connection.iter().skip(after).any(is_unchecked)
     }
+}
+
+/// Whether an unfinished or refused handshake follows a reset that may have left its entry as it was.
+fn reopens_unclosed(segments: &[Segment], state: &str) -> bool {
+    let mut later = segments.iter().skip_while(|it| !it.is_stray && it.flags & FIN == 0);
+    (state.starts_with("SYN_") || state == "NONE")
+        && later.any(|it| it.flags & RST != 0 && !it.is_stray)
+        && later.any(|it| it.flags == SYN)
 }
 
 fn compare(seeds: core::ops::Range<u64>) {
