@@ -63,8 +63,8 @@ struct Stage {
 const START: Stage = Stage { cause: Cause::Start, rate: RATE, nodes: 1 };
 /// The busy share rises more slowly than the packets, so the overload is a large multiple.
 const STAGES: [Stage; 3] = [
-    Stage { cause: Cause::Overload, rate: RATE * 12, nodes: 3 },
-    Stage { cause: Cause::Death, rate: RATE * 12, nodes: 3 },
+    Stage { cause: Cause::Overload, rate: RATE * 30, nodes: 3 },
+    Stage { cause: Cause::Death, rate: RATE * 30, nodes: 3 },
     Stage { cause: Cause::LowLoad, rate: RATE / 10, nodes: 1 },
 ];
 
