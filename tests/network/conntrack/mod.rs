@@ -219,7 +219,7 @@ impl Setup {
     }
 }
 
-/// Whether an unfinished or refused handshake follows a reset that may have left its entry as it was.
+/// Whether an unfinished or refused handshake follows a reset that may have had no effect.
 fn reopens_unclosed(segments: &[Segment], state: &str) -> bool {
     let mut later = segments.iter().skip_while(|it| !it.is_stray && it.flags & FIN == 0);
     (state.starts_with("SYN_") || state == "NONE")
