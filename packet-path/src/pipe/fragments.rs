@@ -311,11 +311,14 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
 
     /// Prepares a first fragment that has passed the chain to join its record. Returns `false` if
     /// the packet has no record to join.
+    #[inline(always)]
     pub(super) fn begin_join(&mut self, now: Time, place: u32) -> bool {
-        let arrived = &self.parking.get_mut(place).arrived;
-        if arrived.work != Work::FirstFragment {
-            return false;
-        }
+        self.parking.get(place).arrived.work == Work::FirstFragment && self.join_first(now, place)
+    }
+
+    #[inline(never)]
+    fn join_first(&mut self, now: Time, place: u32) -> bool {
+        let arrived = &self.parking.get(place).arrived;
         let side = arrived.frame.side;
         let tuple = self.translated.unwrap_or(arrived.parsed.tuple);
         // A hairpin first runs through the chain again, as if from outside.

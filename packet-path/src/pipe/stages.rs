@@ -249,7 +249,7 @@ impl Stages for SteeredChain {
         self.chain.candidate(&self.steering, tuple, number)
     }
 
-    #[inline]
+    #[inline(always)]
     fn turns_round(&self, side: Side, tuple: &FlowTuple) -> bool {
         self.chain.turns_round(side, tuple)
     }

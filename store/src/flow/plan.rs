@@ -248,7 +248,7 @@ impl FlowMachine {
     }
 
     /// Checks that the shard may have the planned entries.
-    #[inline]
+    #[inline(always)]
     pub(super) fn check_room(&self, slot: SlotId, plan: &Plan) -> Result<(), Refusal> {
         if self.mutations + plan.entries.len() as u64 > VERSION_MAX {
             return Err(Refusal::VersionsUsedUp);
@@ -256,12 +256,19 @@ impl FlowMachine {
         if !self.tenants.is_empty() {
             self.check_quota(slot, plan)?;
         }
-        let mut entries = u64::from(self.table.len());
+        let entries = u64::from(self.table.len());
         let capacity = u64::from(self.specs.entries_max());
         if entries + plan.entries.len() as u64 <= capacity {
             // There is enough room even if all entries are new.
             return Ok(());
         }
+        self.check_last_room(plan, capacity)
+    }
+
+    /// Checks a nearly full table, where it matters which of the planned entries are new.
+    #[cold]
+    fn check_last_room(&self, plan: &Plan, capacity: u64) -> Result<(), Refusal> {
+        let mut entries = u64::from(self.table.len());
         for Planned { content, change } in &plan.entries {
             match (self.table.get(&content.key).is_some(), *change != Change::Removal) {
                 (false, true) => entries += 1,

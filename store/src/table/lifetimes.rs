@@ -203,7 +203,7 @@ impl Marks {
     }
 
     /// Adds packets to the counts of a cell.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn count(&self, cell: u32, tally: Tally) {
         count(self.words(cell), tally);
     }

@@ -170,7 +170,7 @@ impl<M: Words> View<M> {
     }
 
     /// Searches the matching cells from `first` on for the key.
-    #[inline]
+    #[inline(always)]
     fn find_in_cells(
         &self,
         first: u32,
@@ -265,11 +265,7 @@ impl<M: Words> BurstView<'_, M> {
         };
         let low = low.load(Ordering::Acquire);
         let high = high.load(Ordering::Acquire);
-        let fitting = bytes_equal(join_tags(low, high, home), tag(hash));
-        if fitting == 0 {
-            return NO_CELL;
-        }
-        home + fitting.trailing_zeros() / 8
+        first_match(hash, home, join_tags(low, high, home))
     }
 
     /// Prefetches both cache lines of a cell.
@@ -292,6 +288,15 @@ impl<M: Words> BurstView<'_, M> {
     ) -> bool {
         let cell = self.cells.get(cell as usize);
         cell.is_some_and(|cell| cell::read_with(cell, key, verified, take))
+    }
+}
+
+/// The first cell of a neighbourhood with the tag of a hash, or [`NO_CELL`].
+#[inline(always)]
+pub(super) fn first_match(hash: u64, home: u32, window: u64) -> u32 {
+    match bytes_equal(window, tag(hash)) {
+        0 => NO_CELL,
+        fitting => home + fitting.trailing_zeros() / 8,
     }
 }
 

@@ -13,7 +13,7 @@ use super::following::Following;
 use super::layout::{Hasher, KeyHash, LAYOUT_VERSION, Layout, SlotState, header};
 use super::lifetimes::Marks;
 use super::location_cache::LocationCache;
-use super::lookup::{NO_CELL, View};
+use super::lookup::{NO_CELL, View, first_match};
 use crate::Entry;
 use crate::host::region::MAGIC;
 use crate::host::region::Region;
@@ -263,17 +263,21 @@ impl TableReader {
         into: &mut Entry,
     ) -> bool {
         let Some(marks) = &self.marks else { return self.get_hashed(key, hash, into) };
-        let hint = hash.cell;
+        let mut hint = hash.cell;
         let hash = self.resolve(key, hash);
         let home = self.view.layout.home(hash);
         let counter = self.word(Layout::moves_word(home));
         let moves = counter.load(Ordering::Acquire);
         if hint == NO_CELL {
-            let is_absent = self.view.lacks(hash, home, self.view.window(home));
+            let window = self.view.window(home);
+            let is_absent = self.view.lacks(hash, home, window);
             if is_absent && moves & 1 == 0 && counter.load(Ordering::Relaxed) == moves {
                 return false;
             }
-        } else if self.view.read_with(hint, key, false, |entry| *into = entry) {
+            // Only the first key of a packet is prefetched, so the later ones come without a cell.
+            hint = first_match(hash, home, window);
+        }
+        if self.view.read_with(hint, key, false, |entry| *into = entry) {
             marks.set_mark(hint, now);
             // The entry may have moved without the mark.
             if moves & 1 == 0 && counter.load(Ordering::Relaxed) == moves {

@@ -63,7 +63,7 @@ impl<C: Stages> TenantChain<C> {
     }
 
     /// Rewrites a frame and moves it to the other side. Returns whether it is a hairpin.
-    #[inline]
+    #[inline(always)]
     pub(in crate::pipe) fn rewrite_frame(
         &self,
         frame: &mut Frame,
