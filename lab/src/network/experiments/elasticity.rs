@@ -3,7 +3,7 @@
 //! Kablan's dissertation).
 //!
 //! All hosts share this machine's cores, so no load can saturate one node alone. The policy's
-//! target therefore follows from the busy share that one node has at [`RATE`].
+//! target therefore follows from the busy share that one node has at [`OVERLOAD`].
 
 use super::Options;
 use crate::network::check::Case;
@@ -22,10 +22,12 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// Packets per second that one node should carry.
+/// Packets per second at the start.
 const RATE: u32 = 1_000;
-/// The policy's target, as a multiple of the busy share at [`RATE`].
-const HEADROOM: f64 = 1.5;
+/// Packets per second that need all nodes. At low rates, wake-ups decide the busy share.
+const OVERLOAD: u32 = 30_000;
+/// Measurements of the overload. The lowest counts, because other processes only raise it.
+const SAMPLES: usize = 3;
 /// Duration of a step after the cluster has settled. It is longer than the nodes' measurements.
 const STEP_TIME: Duration = Duration::from_secs(3);
 /// Connections that last from the first step to the last, with few packets.
@@ -61,10 +63,9 @@ struct Stage {
 }
 
 const START: Stage = Stage { cause: Cause::Start, rate: RATE, nodes: 1 };
-/// The busy share rises more slowly than the packets, so the overload is a large multiple.
 const STAGES: [Stage; 3] = [
-    Stage { cause: Cause::Overload, rate: RATE * 30, nodes: 3 },
-    Stage { cause: Cause::Death, rate: RATE * 30, nodes: 3 },
+    Stage { cause: Cause::Overload, rate: OVERLOAD, nodes: 3 },
+    Stage { cause: Cause::Death, rate: OVERLOAD, nodes: 3 },
     Stage { cause: Cause::LowLoad, rate: RATE / 10, nodes: 1 },
 ];
 
@@ -106,9 +107,10 @@ pub(super) fn run(lab: &Lab, _: &Options) -> Result<LabReport, LabError> {
     control.block_on(cluster.orchestrate(None, first))?;
     cluster.steer()?;
     wait_for_ping(lab, System::Cluster)?;
+    let target = control.block_on(cluster.orchestrate(None, find_target(lab, &cluster)))?;
     let mut stream = Stream::start(lab)?;
     let (course, connections) = std::thread::scope(|scope| {
-        let course = scope.spawn(|| control.block_on(run_course(&cluster, &mut stream)));
+        let course = scope.spawn(|| control.block_on(run_course(&cluster, &mut stream, target)));
         let mut connections = Vec::new();
         // A slow machine needs a second round of connections.
         while !course.is_finished() {
@@ -123,10 +125,35 @@ pub(super) fn run(lab: &Lab, _: &Options) -> Result<LabReport, LabError> {
     Ok(report(&course?, &counts, &bins, &connections))
 }
 
-async fn run_course(cluster: &ElasticCluster<'_>, stream: &mut Stream) -> Result<Course, LabError> {
+/// Returns the target with which the work of one node under the overload needs all hosts.
+async fn find_target(lab: &Lab, cluster: &ElasticCluster<'_>) -> Result<f64, LabError> {
+    eprintln!("one node alone: {OVERLOAD} packets/s ...");
+    let mut stream = Stream::start(lab)?;
+    stream.begin_phase(OVERLOAD);
+    let mut samples = Vec::new();
+    for _ in 0..SAMPLES {
+        samples.push(measure_busiest(cluster).await);
+    }
+    stream.end();
+    let lowest = samples.into_iter().try_fold(1.0, |lowest, busy| busy.map(|it| it.min(lowest)))?;
+    Ok(f64::max(lowest / f64::from(HOSTS), 0.001))
+}
+
+/// Returns the highest busy share of a node, after [`STEP_TIME`].
+async fn measure_busiest(cluster: &ElasticCluster<'_>) -> Result<f64, LabError> {
+    sleep(STEP_TIME).await;
+    let loads = cluster.client()?.loads().await;
+    let loads = loads.map_err(|error| LabError::Failed(error.to_string()))?;
+    Ok(loads.nodes.iter().map(|node| node.busy_share).fold(0.0, f64::max))
+}
+
+async fn run_course(
+    cluster: &ElasticCluster<'_>,
+    stream: &mut Stream,
+    busy_target: f64,
+) -> Result<Course, LabError> {
     let start = Instant::now();
     let first = cluster.orchestrate(None, run_step(cluster, stream, START, start)).await?;
-    let busy_target = (first.busy * HEADROOM).clamp(0.001, 0.9);
     let mut steps = vec![first];
     let stages = async {
         for stage in STAGES {
@@ -161,10 +188,7 @@ async fn run_step(
     let is_done = |view: &View| view.is_settled() && view.serving().len() == nodes;
     cluster.until(&format!("a cluster of {nodes}"), is_done).await?;
     let settled = began.elapsed();
-    sleep(STEP_TIME).await;
-    let loads = cluster.client()?.loads().await;
-    let loads = loads.map_err(|error| LabError::Failed(error.to_string()))?;
-    let busy = loads.nodes.iter().map(|node| node.busy_share).fold(0.0, f64::max);
+    let busy = measure_busiest(cluster).await?;
     Ok(Step { stage, began: began - start, settled, served, busy })
 }
 
