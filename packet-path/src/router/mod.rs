@@ -287,7 +287,7 @@ impl Router {
     /// Returns when to call [`Router::on_deadline`]; `None` for never.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
-        if self.has_edge_packets() || self.waiting_probes().is_some() {
+        if self.has_edge_packets() || self.waiting_sockets().is_some() {
             return Some(Time(0));
         }
         let of_tenants = self.tenants.as_ref().and_then(|tenants| tenants.next_deadline());
@@ -299,7 +299,7 @@ impl Router {
     pub fn on_deadline(&mut self, now: Time, pool: &mut FramePool) {
         self.own.serve_peers(now, pool);
         self.send_edge_packets(now, pool);
-        self.send_probes(now, pool);
+        self.send_for_sockets(now, pool);
         self.own.on_deadline(now, pool);
         self.serve_tenants(now, pool);
     }

@@ -96,7 +96,7 @@ pub(crate) struct Routing {
     speaker: OnceLock<SpeakerThread>,
     stock: watch::Sender<Stock>,
     second_probes: SecondProbes,
-    probe_lanes: OnceLock<Arc<SessionLanes>>,
+    socket_lanes: OnceLock<Arc<SessionLanes>>,
     seed: u64,
 }
 
@@ -112,7 +112,7 @@ impl Routing {
     ) -> Self {
         let layout = watch::Sender::new(layout);
         let stock = watch::Sender::default();
-        let (speaker, probe_lanes) = Default::default();
+        let (speaker, socket_lanes) = Default::default();
         let second_probes = SecondProbes::new();
         Self {
             layout,
@@ -123,7 +123,7 @@ impl Routing {
             speaker,
             stock,
             second_probes,
-            probe_lanes,
+            socket_lanes,
             seed,
         }
     }
@@ -312,16 +312,16 @@ impl Routing {
         tokio::join!(biased; self.ask_pipe(errand), async { self.bells[0].ring() }).0
     }
 
-    /// Returns the queues for the health checks of tenants. The first call allocates them.
-    pub(crate) fn probe_lanes(&self) -> Option<&Arc<SessionLanes>> {
-        if self.probe_lanes.get().is_none() {
+    /// Returns the queues for the sockets of tenants. The first call allocates them.
+    pub(crate) fn socket_lanes(&self) -> Option<&Arc<SessionLanes>> {
+        if self.socket_lanes.get().is_none() {
             let bell = Doorbell::new().inspect_err(|error| {
-                tracing::error!(%error, "this node cannot check the backends of tenants");
+                tracing::error!(%error, "this node cannot open connections for tenants");
             });
             let lanes = SessionLanes::new(Arc::new(bell.ok()?));
-            self.probe_lanes.get_or_init(|| Arc::new(lanes));
+            self.socket_lanes.get_or_init(|| Arc::new(lanes));
         }
-        self.probe_lanes.get()
+        self.socket_lanes.get()
     }
 
     pub(crate) fn first_bell(&self) -> Arc<Doorbell> {

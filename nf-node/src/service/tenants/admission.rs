@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 const SLOTS: u16 = 4;
 /// The entries that a tenant reserves, unless its file names its quota.
 const RESERVED_ENTRIES: u32 = 500;
-/// The level from which tenants have health checks, rollbacks, and entries that are not reserved.
+/// The level from which tenants have all abilities, rollbacks, and entries that are not reserved.
 const LEVEL_3: u32 = 3;
 /// Most memory for the signatures of a tenant, and most bytes of the texts in one alert.
 const SIGNATURES_BYTES_MAX: usize = 8 << 20;
@@ -287,9 +287,8 @@ impl Surroundings<'_> {
         }
         self.place_at_edge(tenant)?;
         let chain = tenant.chain(self.map.slots)?;
-        let has_checks = tenant.file.chain.services().iter().any(|it| it.check.is_some());
-        let novelty = needs_level_3(&tenant.file.chain, &chain)
-            .or(has_checks.then_some("a health check of a tenant"));
+        let novelty =
+            needs_level_3(&tenant.file.chain, &chain).or(tenant.file.ability_of_level_3());
         novelty.map_or(Ok(()), |it| self.check_level(it, tenant.record.version.is_by_tenant))?;
         check_signatures(&tenant.file.chain)?;
         let layout = self.layout.of_tenant(&tenant.file.router(), None);

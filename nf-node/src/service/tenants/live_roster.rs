@@ -6,7 +6,7 @@ use crate::config::tenant::{DEFAULT_TENANT, Roster, Tenant};
 use crate::pipe::Stages as _;
 use crate::router::edge::{SessionLanes, Treatment};
 use crate::router::layout::Layout;
-use crate::router::tenants::{Probes, TenantRouting};
+use crate::router::tenants::{Sockets, TenantRouting};
 use crate::service::state::node_state::NodeState;
 use crate::service::state::served::{PipeCounts, ServedPage, ServedRoster, ServedTenant};
 use nearstate_store::host::world;
@@ -26,8 +26,8 @@ pub(crate) struct LiveRoster {
     built: BTreeMap<Arc<str>, Built>,
     /// The node's layout that the served tenants are made for.
     layout: Option<Arc<Layout>>,
-    /// Set by the first tenant with health checks.
-    probe_lanes: Option<Arc<SessionLanes>>,
+    /// Set by the first tenant with sockets.
+    socket_lanes: Option<Arc<SessionLanes>>,
 }
 
 impl LiveRoster {
@@ -100,9 +100,8 @@ impl LiveRoster {
                 && !roster.unreadable.contains_key(name)
         };
         state.edge.until_closed(is_removed).await;
-        let mut services = roster.tenants.values().flat_map(|it| it.file.chain.services());
-        if services.any(|service| service.check.is_some()) {
-            self.probe_lanes = routing.probe_lanes().cloned();
+        if roster.tenants.values().any(|it| it.file.chain.contacted_servers().next().is_some()) {
+            self.socket_lanes = routing.socket_lanes().cloned();
         }
         let mut next = self.clone();
         let steering = ClusterSteering::of(state);
@@ -167,7 +166,7 @@ impl LiveRoster {
                 None => {
                     let former = old.map(|old| &*old.routing.layout);
                     let mut treatment = Treatment::of(&tenant.file);
-                    treatment.probes = Probes::of(made.services(), self.probe_lanes.as_ref());
+                    treatment.sockets = Sockets::of(&made.config, self.socket_lanes.as_ref());
                     let routing = TenantRouting {
                         layout: Arc::new(layout.of_tenant(&tenant.file.router(), former)),
                         addresses: chain.router_addresses(),

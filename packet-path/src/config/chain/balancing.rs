@@ -1,11 +1,12 @@
 //! How a service of the load balancer chooses its backends, and how it checks them.
 
-use super::{LoadBalancerConfig, ServiceConfig};
+use super::{ChainConfig, LoadBalancerConfig, ServiceConfig};
 use crate::duration;
 use core::fmt;
 use core::net::SocketAddr;
 use core::ops::RangeInclusive;
 use core::str::FromStr;
+use nearstate_store::Endpoint;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeSet;
@@ -206,6 +207,18 @@ impl BalancingMethod {
 
     pub(super) fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+}
+
+impl ChainConfig {
+    /// Returns the servers to which nodes open connections of their own: the checked backends.
+    #[doc(hidden)]
+    pub fn contacted_servers(&self) -> impl Iterator<Item = Endpoint> {
+        let checked = self.services().iter().filter_map(|it| Some((it, it.check.as_ref()?)));
+        checked.flat_map(|(service, check)| {
+            let ends = service.backends.iter().map(|backend| backend.endpoint);
+            ends.map(|it| Endpoint::new(it.ip(), check.port.unwrap_or(it.port())))
+        })
     }
 }
 

@@ -1,12 +1,13 @@
 //! The table of what a tenant may use. Admission, routers, `tenant show` and the manual read it.
 
-use super::TenantFile;
+use super::checks::require;
+use super::{TenantError, TenantFile};
 use crate::config::chain::{ChainConfig, Remote};
 use crate::nf::timeouts::Timeouts;
 
 /// Most backends of a tenant with a health check, and most probes a second from one node to them.
-pub(super) const CHECKED_BACKENDS_MAX: usize = 128;
-pub(super) const PROBES_PER_S_MAX: u32 = 64;
+const CHECKED_BACKENDS_MAX: usize = 128;
+const PROBES_PER_S_MAX: u32 = 64;
 
 /// Something that the tenant `default` can use.
 #[derive(Clone, Copy, Debug)]
@@ -78,6 +79,37 @@ pub const ABILITIES: &[Ability] = &[
 
 fn has_own_marks(chain: &ChainConfig) -> bool {
     chain.timeouts.seen_within_ms != Timeouts::default().seen_within_ms
+}
+
+/// Checks the limits that the table names. All tenants share one thread for their probes.
+pub(super) fn check_limits(chain: &ChainConfig) -> Result<(), TenantError> {
+    let mut backends = 0;
+    let mut per_s = 0.0;
+    for (at, service) in chain.services().iter().enumerate() {
+        let Some(check) = &service.check else { continue };
+        backends += service.backends.len();
+        per_s += service.backends.len() as f64 * 1000.0 / f64::from(check.interval_ms.max(1));
+        let key = format!("chain.load_balancer.service.{at}.check");
+        require(backends <= CHECKED_BACKENDS_MAX, &key, || {
+            format!("makes {backends} checked backends: a tenant may have {CHECKED_BACKENDS_MAX}")
+        })?;
+        require(per_s <= PROBES_PER_S_MAX.into(), &key, || {
+            format!(
+                "makes {per_s:.0} probes a second, and a tenant may have {PROBES_PER_S_MAX}: raise \
+                 `interval_ms`"
+            )
+        })?;
+    }
+    Ok(())
+}
+
+impl TenantFile {
+    /// Names what the file uses and only `default` could use before level 3.
+    #[doc(hidden)]
+    pub fn ability_of_level_3(&self) -> Option<&'static str> {
+        let has_checks = self.chain.services().iter().any(|it| it.check.is_some());
+        has_checks.then_some("a health check of a tenant")
+    }
 }
 
 impl Ability {

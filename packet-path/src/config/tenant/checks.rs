@@ -1,6 +1,6 @@
 //! Checks the file of a tenant by itself, and its chain against what the operator allows.
 
-use super::abilities::{ABILITIES, CHECKED_BACKENDS_MAX, PROBES_PER_S_MAX, Support};
+use super::abilities::{ABILITIES, Support, check_limits};
 use super::{DEFAULT_TENANT, Grant, TenantError, TenantFile};
 use crate::config::address_plan::{NAT_POOL, NAT64_POOL, section};
 use crate::config::chain::ChainConfig;
@@ -119,7 +119,7 @@ impl TenantFile {
         if let Some(key) = lacking.find_map(|it| it.conflict_in(self)) {
             require(false, key, || "exists only for the cluster's own chain: remove it".into())?;
         }
-        check_probes(chain)?;
+        check_limits(chain)?;
         require(chain.services().len() <= SERVICES_MAX, "chain.load_balancer.service", || {
             format!("stands more than {SERVICES_MAX} times")
         })?;
@@ -161,28 +161,6 @@ impl TenantFile {
         // Without the keys, a tenant keeps what its chain had when the operator last wrote it.
         grant.check(&self.chain)
     }
-}
-
-/// Keeps the health checks of one tenant from taking the thread that all tenants share.
-fn check_probes(chain: &ChainConfig) -> Result<(), TenantError> {
-    let mut backends = 0;
-    let mut per_s = 0.0;
-    for (at, service) in chain.services().iter().enumerate() {
-        let Some(check) = &service.check else { continue };
-        backends += service.backends.len();
-        per_s += service.backends.len() as f64 * 1000.0 / f64::from(check.interval_ms.max(1));
-        let key = format!("chain.load_balancer.service.{at}.check");
-        require(backends <= CHECKED_BACKENDS_MAX, &key, || {
-            format!("makes {backends} checked backends: a tenant may have {CHECKED_BACKENDS_MAX}")
-        })?;
-        require(per_s <= PROBES_PER_S_MAX.into(), &key, || {
-            format!(
-                "makes {per_s:.0} probes a second, and a tenant may have {PROBES_PER_S_MAX}: raise \
-                 `interval_ms`"
-            )
-        })?;
-    }
-    Ok(())
 }
 
 impl Grant {

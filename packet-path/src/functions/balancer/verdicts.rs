@@ -175,6 +175,19 @@ impl Verdicts {
         weighted.peek().is_some() && weighted.all(|it| self.outage(service, it).is_some())
     }
 
+    /// Returns the backends of a service that keep their open connections.
+    #[doc(hidden)]
+    pub fn keeping_connections<'a>(
+        &'a self,
+        service: &'a ServiceConfig,
+    ) -> impl Iterator<Item = &'a BackendConfig> {
+        let keeps_all = service.check.as_ref().is_none_or(|check| {
+            let uses_all = check.when_all_down == WhenAllDown::UseAll;
+            check.keeps_connections || uses_all && self.are_all_down(service)
+        });
+        service.backends.iter().filter(move |it| keeps_all || self.outage(service, it).is_none())
+    }
+
     /// Tells the pipes of a chain with these services which backends to avoid, and returns those.
     #[doc(hidden)]
     pub fn impose(&self, services: &[ServiceConfig], chain: &Chain) -> BTreeSet<BackendId> {

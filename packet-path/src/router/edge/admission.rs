@@ -13,7 +13,7 @@ use crate::packet::headers::ipv6;
 use crate::packet::parsed::Transport;
 use crate::router::errors::IcmpError;
 use crate::router::interface::Interface;
-use crate::router::tenants::Probes;
+use crate::router::tenants::Sockets;
 use crate::router::vrf::choice::Scope;
 use crate::router::{Arrival, Vrf, destination, is_link_local, messages, source};
 use crate::tenant_counts::TenantCounts;
@@ -38,7 +38,7 @@ pub struct Treatment {
     pub(crate) is_unlimited: bool,
     /// Whether the kernel path may not take its flows.
     pub(crate) stays_in_pipe: bool,
-    pub probes: Option<Probes>,
+    pub sockets: Option<Sockets>,
 }
 
 impl Treatment {
@@ -52,7 +52,7 @@ impl Treatment {
             burst_ns: file.policer.map(Policer::burst_ns),
             is_unlimited: file.quota.packets_per_s.is_none(),
             stays_in_pipe: KERNEL_PATH.conflict_in(file).is_some(),
-            probes: None,
+            sockets: None,
         }
     }
 

@@ -1,5 +1,5 @@
 //! The queues between the packet threads and a thread with connections of the routers themselves:
-//! that of the edge, or that of the health checks of tenants.
+//! that of the edge, or that of the sockets of tenants.
 //!
 //! **Invariant:** A table holds at most as many waiting packets as there are free buffers. So any
 //! number of floods leave room for the other sessions. Test:

@@ -108,11 +108,11 @@ impl Vrf {
         })
     }
 
-    /// Drops a frame beyond its tenant's quota, unless a session or a health check needs it.
+    /// Drops a frame beyond its tenant's quota, unless a session or a socket needs it.
     #[cold]
     pub(in crate::router) fn on_beyond_quota(&mut self, now: Time, frame: &mut Frame) -> Arrival {
-        let has_probes = self.treatment.probes.is_some();
-        if (self.edge.is_some() || has_probes) && is_neighbour_message(frame.as_slice()) {
+        let has_sockets = self.treatment.sockets.is_some();
+        if (self.edge.is_some() || has_sockets) && is_neighbour_message(frame.as_slice()) {
             return match self.on_attached(now, frame).alone() {
                 Arrival::ForPipe => Arrival::Dropped(DropReason::QuotaReached),
                 arrival => arrival,
@@ -125,7 +125,7 @@ impl Vrf {
             edge.forwarding.has_session(self.table_id(), from, to)
         };
         let is_needed = self.edge.as_ref().is_some_and(|edge| is_ip && has_session(edge))
-            || has_probes && is_ip && self.is_own(&destination(frame));
+            || has_sockets && is_ip && self.is_own(&destination(frame));
         let taken = is_needed.then(|| self.on_session_packet(now, frame)).flatten();
         taken.unwrap_or(Arrival::Dropped(DropReason::QuotaReached))
     }

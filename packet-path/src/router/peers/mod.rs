@@ -40,12 +40,12 @@ pub struct BfdEnds {
 }
 
 impl Vrf {
-    /// Takes a packet of BGP, BFD or a health check. Returns `None` for all others.
+    /// Takes a packet of BGP, BFD or a tenant's socket. Returns `None` for all others.
     #[cold]
     pub(crate) fn on_session_packet(&mut self, now: Time, frame: &mut Frame) -> Option<Arrival> {
         let parsed = packet::parse_with(frame.as_slice(), Verify::All).ok()?;
         let taken = self.on_edge_packet(frame, &parsed);
-        if let Some(arrival) = taken.or_else(|| self.on_probe_answer(frame, &parsed)) {
+        if let Some(arrival) = taken.or_else(|| self.on_socket_packet(frame, &parsed)) {
             return Some(arrival);
         }
         let from = parsed.tuple.source;

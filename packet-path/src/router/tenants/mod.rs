@@ -9,12 +9,12 @@
 mod directory;
 mod kernel_view;
 mod passage;
-mod probes;
 mod shortcuts;
+mod sockets;
 
 pub use directory::{Directory, Listing};
 pub(super) use passage::ip_bytes;
-pub use probes::{PROBE_PORTS, Probes};
+pub use sockets::{SOCKET_PORTS, Sockets};
 
 use super::edge::{SessionLanes, Treatment};
 use super::layout::Layout;
@@ -67,8 +67,8 @@ pub(super) struct Tenants {
     turn: usize,
     /// Whether the packets of any tenant could ever skip the chain.
     has_customers: bool,
-    /// Set by the first tenant with health checks.
-    probe_lanes: Option<Arc<SessionLanes>>,
+    /// Set by the first tenant with sockets.
+    socket_lanes: Option<Arc<SessionLanes>>,
 }
 
 impl Tenants {
@@ -127,8 +127,8 @@ impl Router {
     ) {
         if let Some(all) = &mut self.tenants {
             all.has_customers |= routing.treatment.is_customer;
-            let lanes = routing.treatment.probes.as_ref().map(Probes::lanes);
-            all.probe_lanes = all.probe_lanes.take().or_else(|| lanes.cloned());
+            let lanes = routing.treatment.sockets.as_ref().map(Sockets::lanes);
+            all.socket_lanes = all.socket_lanes.take().or_else(|| lanes.cloned());
         }
         if let Some(tenant) = self.tenants.as_mut().and_then(|all| all.get_mut(id)) {
             tenant.vrf.treatment = routing.treatment;

@@ -15,7 +15,7 @@ use crate::router::detours::{TYPE_PROBE, is_probe};
 use crate::router::errors::IcmpError;
 use crate::router::interface::Interface;
 use crate::router::layout::UnknownVlan;
-use crate::router::tenants::PROBE_PORTS;
+use crate::router::tenants::SOCKET_PORTS;
 use crate::router::{Arrival, Vrf, destination, is_link_local, messages, source};
 use crate::verdict::DropReason;
 use nearstate_placement::Side;
@@ -463,14 +463,14 @@ impl Vrf {
         Arrival::Refused(reason)
     }
 
-    /// Whether a frame goes to the port of PCP or of a probe. Source NAT uses none of these.
+    /// Whether a frame goes to the port of PCP or of a socket. Source NAT uses none of these.
     #[inline(never)]
     fn is_to_own_port(&self, frame: &Frame, to: &Address) -> bool {
         packet::parse_with(frame.as_slice(), Verify::Headers).is_ok_and(|parsed| {
             let port = parsed.tuple.destination.port;
             frame.side == Side::Inside && port == pcp::PORT
-                || self.treatment.probes.is_some()
-                    && PROBE_PORTS.contains(&port)
+                || self.treatment.sockets.is_some()
+                    && SOCKET_PORTS.contains(&port)
                     && self.sources.contains(to)
         })
     }

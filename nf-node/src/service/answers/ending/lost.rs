@@ -4,7 +4,7 @@
 //! An idle connection would otherwise hold its units, its port and its server's socket for hours.
 
 use super::lost_forwards::LostForwards;
-use crate::config::chain::{ServiceConfig, WhenAllDown};
+use crate::config::chain::ServiceConfig;
 use crate::functions::balancer::load_balancer::Choice;
 use crate::nf::state_key::{KeyKind, source_of_client};
 use crate::packet::headers::tcp;
@@ -114,12 +114,8 @@ impl Serving {
 /// Returns the backends of a service that keep their connections. UDP flows move by themselves.
 fn serving(tenant: TenantId, service: &ServiceConfig, verdicts: &Verdicts) -> Vec<Backend> {
     let end = |it: SocketAddr| Endpoint::new(it.ip(), it.port());
-    let keeps_all = service.check.as_ref().is_none_or(|check| {
-        let uses_all = check.when_all_down == WhenAllDown::UseAll;
-        check.keeps_connections || uses_all && verdicts.are_all_down(service)
-    });
-    let backends = service.backends.iter().filter(|_| service.protocol.number() == tcp::PROTOCOL);
-    let kept = backends.filter(|it| keeps_all || verdicts.outage(service, it).is_none());
+    let is_tcp = service.protocol.number() == tcp::PROTOCOL;
+    let kept = verdicts.keeping_connections(service).filter(|_| is_tcp);
     let with_sources = |endpoint| {
         let sources = service.source_nat.iter().copied().map(Some).chain([None]);
         sources.map(move |source| Backend {

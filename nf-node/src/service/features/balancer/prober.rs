@@ -63,7 +63,7 @@ fn orders_of_default(served: &Served) -> Orders {
 fn orders_of(page: &ServedPage, relay: &Arc<Relay>, rank: usize) -> Orders {
     let order = |(target, check): (Target, &CheckConfig)| {
         // The chain would get the answers to an address that the router shares with a NAT.
-        let source = page.routing.layout.probe_source(target.backend.backend.ip());
+        let source = page.routing.layout.socket_source(target.backend.backend.ip());
         let source = source.filter(|own| !page.routing.addresses.external.contains(&(*own).into()));
         let sockets = RouterSockets { relay: relay.clone(), tenant: target.tenant(), source, rank };
         (target, Order { check: check.clone(), network: Network::Router(sockets) })

@@ -8,7 +8,7 @@ use super::prober::{PROBERS, probers};
 use crate::packet::headers::ethernet;
 use crate::packet::{Parsed, parse};
 use crate::router::edge::SessionLanes;
-use crate::router::tenants::PROBE_PORTS;
+use crate::router::tenants::SOCKET_PORTS;
 use crate::service::messages::detours::encode;
 use crate::service::routing::Routing;
 use crate::service::state::node_state::NodeState;
@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, btree_map::Entry};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
-const PORTS_OF_RANK: u16 = (PROBE_PORTS.end - PROBE_PORTS.start) / PROBERS as u16;
+const PORTS_OF_RANK: u16 = (SOCKET_PORTS.end - SOCKET_PORTS.start) / PROBERS as u16;
 /// Most packets that wait for one socket, and for one other prober.
 const SOCKET_PACKETS_MAX: usize = 64;
 const PROBER_PACKETS_MAX: usize = 4096;
@@ -68,7 +68,7 @@ impl SocketId {
 
 /// Returns the source ports of the prober with a rank.
 pub(super) const fn ports_of(rank: usize) -> Range<u16> {
-    let first = PROBE_PORTS.start + rank as u16 * PORTS_OF_RANK;
+    let first = SOCKET_PORTS.start + rank as u16 * PORTS_OF_RANK;
     first..first + PORTS_OF_RANK
 }
 
@@ -109,7 +109,7 @@ impl Relay {
         let (outgoing, receivers) = (0..PROBERS).map(|_| mpsc::channel(PROBER_PACKETS_MAX)).unzip();
         let (started, begins) = std::sync::mpsc::channel::<Weak<Self>>();
         let pipes = routing.and_then(|routing| {
-            let lanes = routing.probe_lanes()?.clone();
+            let lanes = routing.socket_lanes()?.clone();
             let own = lanes.clone();
             let work = move || begins.recv().into_iter().for_each(|relay| receive(&relay, &own));
             let thread = std::thread::Builder::new().name("probe-relay".to_owned()).spawn(work);

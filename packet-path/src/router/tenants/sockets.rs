@@ -1,10 +1,10 @@
-//! The packets of a tenant's health checks. Only its own VRF reaches its backends, because other
-//! tenants may have the same addresses.
+//! Carries the connections that a node itself opens for a tenant. Only the tenant's VRF reaches
+//! its servers, because other tenants may have the same addresses.
 //!
-//! Probes leave from the router's shared address, so any node may get an answer. Its port tells
+//! They leave from the router's shared address, so any node may get an answer. Its port tells
 //! which node waits for it. No list, policer, quota or chain applies to these packets.
 
-use crate::config::chain::ServiceConfig;
+use crate::config::chain::ChainConfig;
 use crate::edge_drop::EdgeDrop;
 use crate::frame::{AttachmentId, BURST_MAX, Frame, FramePool};
 use crate::packet::parsed::{Parsed, Transport};
@@ -19,29 +19,24 @@ use nearstate_routing::edge::TableId;
 use nearstate_store::{Address, Endpoint, TenantId, Time};
 use std::sync::Arc;
 
-/// The source ports of probes. Source NAT, which may share the address, gives out none of them.
-pub const PROBE_PORTS: Range<u16> = 640..1024;
+/// The source ports of sockets. Source NAT, which may share the address, gives out none of them.
+pub const SOCKET_PORTS: Range<u16> = 640..1024;
 
-/// The health checks of one tenant, as its VRF knows them.
+/// The sockets of one tenant, as its VRF knows them.
 #[derive(Clone, Debug)]
-pub struct Probes {
+pub struct Sockets {
     lanes: Arc<SessionLanes>,
-    /// The endpoints that get probes, sorted.
-    targets: Arc<[Endpoint]>,
+    /// The endpoints that they contact, sorted.
+    servers: Arc<[Endpoint]>,
 }
 
-impl Probes {
-    /// Returns `None` if no service has a check. All tenants of a node share the lanes.
-    pub fn of(services: &[ServiceConfig], lanes: Option<&Arc<SessionLanes>>) -> Option<Self> {
-        let mut targets = Vec::new();
-        for service in services {
-            let Some(check) = &service.check else { continue };
-            let ends = service.backends.iter().map(|backend| backend.endpoint);
-            targets.extend(ends.map(|it| Endpoint::new(it.ip(), check.port.unwrap_or(it.port()))));
-        }
-        targets.sort_unstable();
-        let lanes = lanes.filter(|_| !targets.is_empty())?.clone();
-        Some(Self { lanes, targets: targets.into() })
+impl Sockets {
+    /// Returns `None` if the chain contacts no server. All tenants of a node share the lanes.
+    pub fn of(chain: &ChainConfig, lanes: Option<&Arc<SessionLanes>>) -> Option<Self> {
+        let mut servers = Vec::from_iter(chain.contacted_servers());
+        servers.sort_unstable();
+        let lanes = lanes.filter(|_| !servers.is_empty())?.clone();
+        Some(Self { lanes, servers: servers.into() })
     }
 
     pub(super) const fn lanes(&self) -> &Arc<SessionLanes> {
@@ -50,8 +45,8 @@ impl Probes {
 }
 
 impl Layout {
-    /// Returns the router's address for a probe. A host without a static route gets that of inside.
-    pub fn probe_source(&self, to: IpAddr) -> Option<IpAddr> {
+    /// Returns the router's address for a socket. Without a static route it is that of inside.
+    pub fn socket_source(&self, to: IpAddr) -> Option<IpAddr> {
         let address = Address::from(to);
         let routes = self.routes.all().filter(|route| route.to.holds(&address));
         let route = routes.max_by_key(|route| route.to.length());
@@ -68,20 +63,20 @@ impl Layout {
 }
 
 impl Router {
-    /// Returns the lanes if probes wait for this router. Only the first packet thread sends them.
+    /// Returns the lanes if packets wait for this router. Only the first packet thread sends them.
     #[inline]
-    pub(in crate::router) fn waiting_probes(&self) -> Option<&Arc<SessionLanes>> {
-        let lanes = self.tenants.as_ref()?.probe_lanes.as_ref()?;
+    pub(in crate::router) fn waiting_sockets(&self) -> Option<&Arc<SessionLanes>> {
+        let lanes = self.tenants.as_ref()?.socket_lanes.as_ref()?;
         (self.own.role == Role::First && lanes.has_outgoing()).then_some(lanes)
     }
 
-    /// Sends the waiting probes, each by the VRF of its tenant. Returns those that cannot leave.
-    pub(in crate::router) fn send_probes(&mut self, now: Time, pool: &mut FramePool) {
-        let Some(lanes) = self.waiting_probes().cloned() else { return };
+    /// Sends the waiting packets, each by the VRF of its tenant. Returns those that cannot leave.
+    pub(in crate::router) fn send_for_sockets(&mut self, now: Time, pool: &mut FramePool) {
+        let Some(lanes) = self.waiting_sockets().cloned() else { return };
         for _ in 0..BURST_MAX {
             let has_sent = self.own.has_room(pool)
                 && lanes.take(|table, packet| {
-                    let send = |vrf: &mut Vrf| vrf.send_probe(now, packet, pool);
+                    let send = |vrf: &mut Vrf| vrf.send_for_socket(now, packet, pool);
                     if self.with_tenant(TenantId(table.0), send) != Some(true) {
                         lanes.strand(table, packet);
                     }
@@ -94,30 +89,30 @@ impl Router {
 }
 
 impl Vrf {
-    /// Takes a verified packet to this router, if it answers a probe.
-    pub(in crate::router) fn on_probe_answer(
+    /// Takes a verified packet to this router, if it belongs to a socket.
+    pub(in crate::router) fn on_socket_packet(
         &self,
         frame: &mut Frame,
         parsed: &Parsed,
     ) -> Option<Arrival> {
-        let probes = self.treatment.probes.as_ref()?;
+        let sockets = self.treatment.sockets.as_ref()?;
         let is_answer = matches!(parsed.transport, Transport::Tcp { .. } | Transport::Udp)
-            && PROBE_PORTS.contains(&parsed.tuple.destination.port)
-            && probes.targets.binary_search(&parsed.tuple.source).is_ok();
+            && SOCKET_PORTS.contains(&parsed.tuple.destination.port)
+            && sockets.servers.binary_search(&parsed.tuple.source).is_ok();
         if !is_answer {
             return None;
         }
         let packet = &frame.as_slice()[parsed.ip.into()..parsed.end.into()];
         let is_taken =
-            self.role == Role::Copy || probes.lanes.deliver(TableId(self.tenant.0), packet);
+            self.role == Role::Copy || sockets.lanes.deliver(TableId(self.tenant.0), packet);
         Some(match is_taken {
             true => Arrival::Taken,
             false => Arrival::Dropped(frame.note_drop(EdgeDrop::SessionQueue)),
         })
     }
 
-    /// Returns whether this node has a way to the backend.
-    fn send_probe(&mut self, now: Time, packet: &[u8], pool: &mut FramePool) -> bool {
+    /// Returns whether this node has a way to the server.
+    fn send_for_socket(&mut self, now: Time, packet: &[u8], pool: &mut FramePool) -> bool {
         let Some((frame, hop)) = self.route_own_packet(packet, pool) else { return false };
         let Some(hop) = hop.ok().filter(|hop| !self.interface(hop.attachment).is_down) else {
             pool.give(frame);
