@@ -1,5 +1,6 @@
 //! Finds the entries of one flow on every node that holds them.
 
+use super::direction::partner_keys;
 use super::named_flow::NamedFlow;
 use crate::client::{ClusterClient, RequestError};
 use crate::store::StoreError;
@@ -49,6 +50,11 @@ impl NodeEntry {
         let idle_ms = held.timer.filter(|timer| timer.ttl_s > 0).map(|timer| timer.idle_ms);
         Self { node, entry: Entry::from(&held), ttl_s, idle_ms, held }
     }
+
+    /// Returns the rest of its own lifetime.
+    fn left_ms(&self) -> Option<u64> {
+        Some((u64::from(self.ttl_s?) * 1000).saturating_sub(self.idle_ms?))
+    }
 }
 
 /// One entry with all its copies.
@@ -59,6 +65,8 @@ pub struct EntryCopies<'a> {
     pub newest: &'a NodeEntry,
     /// The entry at each node, the owner first.
     pub all: Vec<&'a NodeEntry>,
+    /// Time until it ends without another packet. Entries of one connection may end only together.
+    pub left_ms: Option<u64>,
 }
 
 impl FlowEntries {
@@ -74,7 +82,10 @@ impl FlowEntries {
             let mut all: Vec<_> = self.entries.iter().filter(|one| one.held.key == *key).collect();
             all.sort_by_key(|one| !one.entry.is_current);
             let newest = *all.iter().max_by_key(|one| (one.entry.is_current, one.entry.version))?;
-            Some(EntryCopies { newest, all })
+            let keys = partner_keys(&[newest.held]);
+            let partners = self.entries.iter().filter(|one| keys.contains(&one.held.key));
+            let longest = |own| partners.filter_map(NodeEntry::left_ms).fold(own, u64::max);
+            Some(EntryCopies { newest, all, left_ms: newest.left_ms().map(longest) })
         })
     }
 
@@ -190,6 +201,22 @@ mod tests {
             found.by_key().map(nodes).collect::<Vec<_>>(),
             ["n2 of n2 n1 n3", "n1 of n1 n3"]
         );
+    }
+
+    #[test]
+    fn an_entry_lives_as_long_as_its_partner() {
+        let [client, service, backend] = [1, 2, 3].map(|host| Endpoint::v4([10, 0, 0, host], 80));
+        let choice = state_key::balance(TenantId(0), 6, client, service);
+        let reply = state_key::balance_reply(TenantId(0), 6, client, backend);
+        let at = |key, to, ttl_s| {
+            let timer = Some(HeldTimer { ttl_s, idle_ms: 250_000 });
+            NodeEntry::new("n1".to_owned(), HeldEntry { timer, ..held(key, to) })
+        };
+        let entries =
+            vec![at(choice, backend, 240), at(reply, service, 7440), at(key(1), client, 300)];
+        let found = FlowEntries { entries, no_answer: vec![], keys: vec![choice, reply, key(1)] };
+        let left = Vec::from_iter(found.by_key().map(|copies| copies.left_ms));
+        assert_eq!(left, [7_190_000, 7_190_000, 50_000].map(Some));
     }
 
     #[test]

@@ -314,6 +314,9 @@ fn print_effects(effects: &[String]) {
     effects.iter().for_each(|line| println!("- {line}"));
 }
 
+/// What a dry run says about `--and-open-flows`.
+pub(super) const FLOWS_WOULD_END: &str = "all open flows that these settings deny would end";
+
 pub(super) async fn print_applied(
     client: &ClusterClient,
     query: &Query,
@@ -344,7 +347,9 @@ pub(super) async fn print_applied(
             println!("{member} does not answer; it gets the version when it returns");
         }
         print!("{}", addresses_wait(&report.addresses_wait_for));
-        if options.end_denied_flows && !options.dry_run {
+        if options.end_denied_flows && options.dry_run {
+            println!("{FLOWS_WOULD_END}");
+        } else if options.end_denied_flows {
             println!("{} ended", counted(report.flows_ended, "denied flow"));
         }
         let has_new_rules = report.effects.iter().any(|line| line.starts_with("firewall rules"));

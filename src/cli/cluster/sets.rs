@@ -168,8 +168,8 @@ async fn apply_to_tenant(
         let is_refused = matches!(applied, Err(RequestError::Refused { .. }));
         if !is_refused || client.existing_tenant(name).await?.revision == base.revision {
             let mut outcome = applied?;
-            if options.end_denied_flows && !options.dry_run {
-                end_refused_flows(&client, Some(&base), &mut outcome).await?;
+            if options.end_denied_flows {
+                end_refused_flows(&client, Some(&base), options.dry_run, &mut outcome).await?;
             }
             print_outcome(&set.query, &outcome, &applied_words(&outcome, options.dry_run));
             return Ok(ExitCode::SUCCESS);

@@ -189,8 +189,8 @@ async fn apply(args: &ApplyArgs) -> CommandResult {
                 if is_refused { "applied" } else { "confirmed" }
             );
         })?;
-        if ends_flows {
-            end_refused_flows(&client, before.as_deref(), &mut outcome).await?;
+        if args.and_open_flows {
+            end_refused_flows(&client, before.as_deref(), args.dry_run, &mut outcome).await?;
         }
         let what = applied_words(&outcome, args.dry_run);
         if !args.query.json {
@@ -245,8 +245,8 @@ async fn undo(args: &UndoArgs) -> CommandResult {
     change.is_trial = args.dry_run;
     let restores = change.restores.unwrap_or_default();
     let mut outcome = client.apply_tenant(change).await?;
-    if args.and_open_flows && !args.dry_run {
-        end_refused_flows(&client, Some(&tenant), &mut outcome).await?;
+    if args.and_open_flows {
+        end_refused_flows(&client, Some(&tenant), args.dry_run, &mut outcome).await?;
     }
     let what = match args.dry_run {
         true => format!("can return to version {restores}; nothing was applied"),
@@ -274,8 +274,13 @@ async fn confirm(NameArgs { query, name }: &NameArgs) -> CommandResult {
 pub(super) async fn end_refused_flows(
     client: &ClusterClient,
     before: Option<&Tenant>,
+    is_trial: bool,
     outcome: &mut TenantOutcome,
 ) -> Result<(), Box<dyn Error>> {
+    if is_trial {
+        outcome.effects.push(super::config::FLOWS_WOULD_END.to_owned());
+        return Ok(());
+    }
     let tenant = client.existing_tenant(&outcome.name).await;
     let tenant = tenant.inspect_err(|_| eprintln!("the file is applied, but open flows go on"))?;
     let flows = client.end_refused_flows_of(tenant, before).await?;

@@ -36,6 +36,11 @@ impl FlowArgs {
         Ok(self.of(client.within_name_or_id(self.tenant.as_deref()).await?.1))
     }
 
+    /// Returns the further tenant that was given by its name. Entries have only its id.
+    pub(super) fn tenant_name(&self) -> Option<&str> {
+        self.tenant.as_deref().filter(|it| *it != DEFAULT_TENANT && it.parse::<u16>().is_err())
+    }
+
     /// Returns the tenant that has an endpoint's address for a NAT or a service, if none was named.
     pub(super) async fn omitted_tenant(&self, client: &ClusterClient) -> Option<Arc<str>> {
         if self.tenant.is_some() {

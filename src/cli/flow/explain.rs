@@ -38,6 +38,9 @@ pub(in crate::cli) async fn run(args: &ExplainArgs) -> CommandResult {
     if args.json {
         println!("{:#}", to_json(&report));
     } else {
+        if let Some(name) = args.flow.tenant_name() {
+            println!("the tenant {name} has the id {}", flow.tenant.0);
+        }
         print_report(&report);
         if report.found.entries.is_empty() && flow.other.is_none() {
             println!("a firewall, a balancer and a NAT for servers need both endpoints");
@@ -121,7 +124,7 @@ fn print_entry(copies: &EntryCopies<'_>, epoch: u64) {
         println!("    packets {packets}, bytes {bytes}: those that kept it alive");
     }
     if let Some(ttl_s) = ttl_s {
-        println!("    {}", lifetime(*ttl_s, *idle_ms));
+        println!("    {}", lifetime(*ttl_s, *idle_ms, copies.left_ms));
     }
 }
 
@@ -151,11 +154,14 @@ fn seconds(ms: u64) -> String {
 }
 
 /// Describes an entry's lifetime.
-fn lifetime(ttl_s: u32, idle_ms: Option<u64>) -> String {
-    let Some(idle_ms) = idle_ms else { return "lives until it is removed".to_owned() };
-    let left_ms = (u64::from(ttl_s) * 1000).saturating_sub(idle_ms);
+fn lifetime(ttl_s: u32, idle_ms: Option<u64>, left_ms: Option<u64>) -> String {
+    let Some((idle_ms, left_ms)) = idle_ms.zip(left_ms) else {
+        return "lives until it is removed".to_owned();
+    };
+    let is_kept = left_ms > (u64::from(ttl_s) * 1000).saturating_sub(idle_ms);
+    let partner = if is_kept { ", with the connection's other entry" } else { "" };
     format!(
-        "last used {} ago, timeout {ttl_s} s: ends in {} without another packet",
+        "last used {} ago, timeout {ttl_s} s: ends in {} without another packet{partner}",
         seconds(idle_ms),
         seconds(left_ms)
     )
@@ -167,12 +173,13 @@ mod tests {
 
     #[test]
     fn lifetimes_are_shown_in_seconds() {
-        let told = lifetime(300, Some(12_345));
+        let told = lifetime(300, Some(12_345), Some(287_655));
         assert!(
             told.contains("last used 12.3 s ago") && told.contains("ends in 287.6 s"),
             "{told}"
         );
-        assert!(lifetime(1, Some(5_000)).contains("ends in 0.0 s"));
-        assert!(lifetime(0, None).contains("until it is removed"));
+        assert!(lifetime(1, Some(5_000), Some(0)).ends_with("0.0 s without another packet"));
+        assert!(lifetime(1, Some(5_000), Some(9)).ends_with("other entry"));
+        assert!(lifetime(0, None, None).contains("until it is removed"));
     }
 }

@@ -22,7 +22,7 @@ fn a_ban_and_a_revoked_rule_end_only_the_flows_of_their_tenant() {
     let mut open = || externals.map(|to| wire.pass(Outside, 0, SERVER, to).is_ok());
 
     let ban = "sets add blocked 10.0.0.5 --tenant t1";
-    node.output(&format!("{ban} --and-open-flows --dry-run"));
+    assert!(node.output(&format!("{ban} --and-open-flows --dry-run")).contains("would end"));
     node.output(ban);
     assert_eq!(open(), [true; 3]);
     assert!(node.output(&format!("{ban} --and-open-flows")).contains("1 denied flow ended"));

@@ -210,9 +210,7 @@ fn entries(report: &FlowReport) -> Markup {
     let rows = html! {
         @for copies in report.found.by_key() {
             @let newest = copies.newest;
-            @let left_ms = newest.ttl_s.zip(newest.idle_ms).map(|(ttl_s, idle_ms)| {
-                (u64::from(ttl_s) * 1_000).saturating_sub(idle_ms)
-            });
+            @let left_ms = copies.left_ms;
             tr {
                 td.words { (newest.entry.about) br; span.quiet { (newest.entry.says) } }
                 td { "slot " (newest.entry.slot) " of " (newest.entry.shard) }
