@@ -79,16 +79,16 @@ const ROWS: [Row; 15] = [
     row("firewall", Unit::Packet, 360),
     row("firewall6", Unit::Packet, 420),
     row("lb", Unit::Packet, 377),
-    row("limiter", Unit::Packet, 441),
+    row("limiter", Unit::Packet, 439),
     row("interface", Unit::Packet, 376),
     row("routed", Unit::Packet, 1_477),
     row("tenant", Unit::Packet, 1_482),
     row("tenants_500", Unit::Packet, 1_495),
-    row("nat44", Unit::NewFlow, 5_991),
-    row("firewall", Unit::NewFlow, 4_500),
-    row("interface", Unit::NewFlow, 5_823),
-    row("counted", Unit::NewFlow, 4_604),
-    row("connection", Unit::Connection, 67_157),
+    row("nat44", Unit::NewFlow, 5_977),
+    row("firewall", Unit::NewFlow, 4_437),
+    row("interface", Unit::NewFlow, 5_519),
+    row("counted", Unit::NewFlow, 4_540),
+    row("connection", Unit::Connection, 62_791),
 ];
 
 /// Runs the probe that callgrind counts. The arguments are its name, its flows and its packets.
