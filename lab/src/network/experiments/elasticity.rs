@@ -24,15 +24,18 @@ use tokio::time::sleep;
 
 /// Packets per second at the start.
 const RATE: u32 = 1_000;
-/// Packets per second that need all nodes. At low rates, wake-ups decide the busy share.
-const OVERLOAD: u32 = 30_000;
+/// Packets per second that need all nodes. At lower rates, wake-ups decide the busy share. At this
+/// one, the room for a shard's parked packets lasts 170 ms, which covers a change of its owner.
+const OVERLOAD: u32 = 12_000;
+/// The busy share of one node under the overload, in targets. Above 2.2, two nodes are too few.
+const OVERLOAD_TARGETS: f64 = 2.5;
 /// Measurements of the overload. The lowest counts, because other processes only raise it.
 const SAMPLES: usize = 3;
 /// Duration of a step after the cluster has settled. It is longer than the nodes' measurements.
 const STEP_TIME: Duration = Duration::from_secs(3);
-/// Connections that last from the first step to the last, with few packets.
+/// Connections that last from the first step to the last. They are most of the low load.
 const CONNECTIONS: DownloadsConfig =
-    DownloadsConfig { count: 32, at_once: 32, size_kb: 1800, link_mbit_s: 0 };
+    DownloadsConfig { count: 12, at_once: 12, size_kb: 1800, link_mbit_s: 0 };
 
 /// What begins a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,7 +139,7 @@ async fn find_target(lab: &Lab, cluster: &ElasticCluster<'_>) -> Result<f64, Lab
     }
     stream.end();
     let lowest = samples.into_iter().try_fold(1.0, |lowest, busy| busy.map(|it| it.min(lowest)))?;
-    Ok(f64::max(lowest / f64::from(HOSTS), 0.001))
+    Ok(f64::max(lowest / OVERLOAD_TARGETS, 0.001))
 }
 
 /// Returns the highest busy share of a node, after [`STEP_TIME`].
