@@ -151,7 +151,7 @@ drop_reasons! {
     QuotaReached = "quota-reached",
     /// The service has no available backend, or the connection's backend is removed.
     NoBackend = "no-backend",
-    /// The shard's table is full.
+    /// The shard's table is full, or a tenant has used this slot's share of its `quota.entries`.
     TableFull = "table-full",
     /// Too many packets already wait for the store.
     ParkingFull = "parking-full",

@@ -17,7 +17,11 @@ const BUSY_SHARE_MAX: f64 = 0.9;
 
 /// The drops that mean a lack of room, with the remedy for each.
 const REFUSALS: [(DropReason, &str); 3] = [
-    (DropReason::TableFull, "`nearstate capacity` makes the tables larger."),
+    (
+        DropReason::TableFull,
+        "`nearstate capacity` makes the tables larger. A tenant with such drops may need a higher \
+         `quota.entries`, which its slots share equally.",
+    ),
     (DropReason::PortsExhausted, "Add external addresses to the NAT in the settings."),
     (DropReason::DiskFull, "Make room on the disks; `nearstate store stat` shows them."),
 ];

@@ -152,7 +152,7 @@ pub fn words(key: &Key) -> String {
         }
         Some(KeyKind::Balance) => format!("the backend of {protocol} client {a} at service {b}"),
         Some(KeyKind::BalanceReply) => {
-            format!("the service that backend {b} answers {protocol} client {a} for")
+            format!("the service for which backend {b} answers {protocol} client {a}")
         }
         Some(KeyKind::NatFilter) if b.port == 0 => {
             format!("permission for {} to send to inside endpoint {protocol} {a}", b.ip())

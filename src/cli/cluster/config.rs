@@ -315,7 +315,7 @@ fn print_effects(effects: &[String]) {
 }
 
 /// What a dry run says about `--and-open-flows`.
-pub(super) const FLOWS_WOULD_END: &str = "all open flows that these settings deny would end";
+pub(super) const FLOWS_WOULD_END: &str = "`--and-open-flows` would end the denied open flows";
 
 pub(super) async fn print_applied(
     client: &ClusterClient,
