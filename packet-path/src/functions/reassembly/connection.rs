@@ -176,16 +176,19 @@ impl<S: StoredState> Connection<S> {
     /// they free `slack_bytes`, or an eighth of that in a direction without bytes under way.
     pub(super) fn must_replace(&self, old: &Self, slack_bytes: u64) -> bool {
         let Record { halves, released_at, state } = &self.record;
+        // The second FIN acknowledges the first one again.
+        let awaits_fin = halves.iter().any(|half| half.end.is_none());
         let has_changed = |direction: Direction| {
             let new = &halves[direction as usize];
             let old = old.half(direction);
             let is_quiet = new.acked >= new.high();
             let goal = released_at.map_or(0, |offsets| offsets[direction as usize]);
+            let known = new.ordered + u64::from(awaits_fin && new.end == Some(new.ordered));
             !new.has_same_bytes(old)
                 || new.kept_from - old.kept_from.min(new.kept_from)
                     >= if is_quiet { slack_bytes / 8 } else { slack_bytes }
                 || (old.settled() < goal && goal <= new.settled())
-                || (new.acked != old.acked && new.acked > new.ordered)
+                || (new.acked != old.acked && new.acked > known)
         };
         self.summary != old.summary
             || *released_at != old.record.released_at

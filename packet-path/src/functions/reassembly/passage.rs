@@ -265,10 +265,10 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
             let is_followed = flow.summary.phase == Phase::Followed;
             let Some(head) = self.of_same_flow(&waiting).filter(|_| is_followed) else { break };
             bytes += head.payload.len() + waiting.tail_payload.len();
-            if head.has(SYN | FIN | RST | URG) || bytes > JOINT_BYTES_MAX {
+            if head.has(SYN | RST | URG) || bytes > JOINT_BYTES_MAX {
                 break;
             }
-            if head.payload.is_empty() {
+            if head.payload.is_empty() && !head.has(FIN) {
                 self.intake.take_ack(flow, &head);
                 continue;
             }

@@ -63,6 +63,27 @@ fn the_packets_of_a_burst_share_commits_and_load_nothing() {
 }
 
 #[test]
+fn a_waiting_fin_and_its_acknowledgement_need_no_commit_of_their_own() {
+    let mut talk = connected("");
+    let commits = |talk: &Talk| talk.cluster.pipe_counts().event(Event::Commits);
+    let at = |offset| talk.at(CLIENT, offset);
+    let burst = [at(0).payload(b"a"), at(1).payload(b"b"), at(2).flags(FIN | ACK)];
+    let frames = burst.map(|segment| (0, SIDES[CLIENT], segment.build()));
+    let before = commits(&talk);
+    assert!(talk.cluster.send_all(&frames).iter().all(|fate| name(fate) == PASSES));
+    let after = commits(&talk);
+    assert!(after - before <= 2, "{} commits", after - before);
+    talk.acknowledge(SERVER, 3);
+    assert_eq!(commits(&talk), after);
+
+    talk.kill_all();
+    assert_ne!(talk.data(CLIENT, 2, "behind the end"), PASSES);
+    assert_eq!(talk.send(SERVER, &talk.at(SERVER, 0).flags(FIN | ACK)), PASSES);
+    talk.acknowledge(CLIENT, 1);
+    assert!(talk.is_cached(), "the closed connection is released");
+}
+
+#[test]
 fn a_full_direction_goes_on_when_its_hole_is_filled_and_acknowledged() {
     let mut talk = connected(&format!("{SMALL} }}"));
     let stopped = fill(&mut talk, 1_000);
