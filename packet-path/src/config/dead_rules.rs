@@ -9,6 +9,7 @@
 
 pub(super) mod forwards;
 mod limits;
+pub(super) mod pools;
 
 use crate::config::chain::{ChainConfig, FunctionName};
 use crate::nf::rules::selector::{DESTINATION, DESTINATION_PORT, PROTOCOL, SOURCE};

@@ -39,6 +39,7 @@ pub fn of_chain(chain: &ChainConfig) -> Vec<String> {
     let Ok(rules) = chain.rule_set() else { return Vec::new() };
     let mut all = dead_rules::of_rules(chain, &rules);
     all.extend(dead_rules::forwards::warnings(chain, &rules));
+    all.extend(dead_rules::pools::warnings(chain));
     all.extend(chain.sets.iter().flat_map(lists::of));
     all.extend(chain.needs_exact_phases().filter(|_| chain.skips_handshake_check()).map(
         |reason| {

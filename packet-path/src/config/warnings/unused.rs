@@ -1,6 +1,7 @@
 //! Warnings about keys that have no effect because of other keys.
 
-use crate::config::chain::{AddressRange, ChainConfig, Remote};
+use crate::config::chain::{AddressRange, BLOCKS_UNSET, ChainConfig, Remote};
+use crate::config::founding_defaults::FoundingDefaults;
 use crate::config::node::{Durability, NodeConfig, PortConfig, Start};
 use crate::config::pipes::Pipes;
 use crate::config::remote::RemoteTransport;
@@ -36,6 +37,12 @@ pub(super) fn of_mapping(chain: &ChainConfig) -> Vec<String> {
         let rests = u64::from(nat.port_hold_down_s) * 1000 != PORT_HOLD_DOWN_MS;
         unused.add(rests, "chain.nat.port_hold_down_s", reason);
         unused.add(nat.filtering == Filtering::AddressDependent, "chain.nat.filtering", reason);
+        // The cluster writes its default into stored settings.
+        let limits_blocks = ![BLOCKS_UNSET, FoundingDefaults::Current.port_blocks()]
+            .contains(&nat.port_blocks_per_subscriber);
+        unused.add(limits_blocks, "chain.nat.port_blocks_per_subscriber", reason);
+        let has_pcp = chain.pcp.enabled && chain.pcp != PcpConfig::default();
+        unused.add(has_pcp && chain.nat64.is_none(), "chain.pcp", reason);
     }
     unused.0
 }
@@ -214,6 +221,17 @@ mod tests {
         addresses = ["198.51.100.1"]
         static = [{ external = "198.51.100.9", inside = "10.0.0.9" }]
     "#;
+
+    #[test]
+    fn a_nat_for_servers_names_the_keys_that_it_ignores() {
+        let said = |line: &str| {
+            let text = format!("{CHAIN}mapping = 'address-and-port-dependent'\n{line}");
+            of_mapping(&test_node::config(&text).chain).concat()
+        };
+        assert_eq!(said(""), "");
+        assert!(said("port_blocks_per_subscriber = 3").contains("subscriber` has no effect"));
+        assert!(said("[chain.pcp]\nlifetime_max_s = 600").contains("`chain.pcp` has no effect"));
+    }
 
     #[test]
     fn each_key_without_an_effect_causes_one_warning() {
