@@ -11,6 +11,7 @@ use crate::functions::nat::nat44::Nat44;
 use crate::nf::state_key::{self, with_remote};
 use crate::packet::headers::tcp;
 use crate::verdict::DropReason;
+use core::net::Ipv4Addr;
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Condition, Endpoint};
 
@@ -78,23 +79,34 @@ pub(in crate::functions) fn map_listener(
     call: &mut Call<'_>,
     data: &FlowTuple,
 ) -> Result<Endpoint, Halt> {
-    let FlowTuple { protocol, source: inside, destination: peer } = *data;
-    let remote = Endpoint { port: ANY_PORT, ..peer };
-    let flow = FlowTuple { destination: remote, ..*data };
+    let peer = data.destination;
+    let flow = FlowTuple { destination: Endpoint { port: ANY_PORT, ..peer }, ..*data };
+    // Servers expect the address of the control connection.
+    let seen = call.tuple().source.ipv4().filter(|address| nat.in_pool(*address));
+    let address = seen.or_else(|| nat.address_for(data, 0)).ok_or(DropReason::PortsExhausted)?;
+    // Most servers connect from the port below their control port (RFC 959 section 3.2).
+    map_at(nat, call, &flow, address, Endpoint { port: peer.port.wrapping_sub(1), ..peer })
+}
+
+/// Returns the external endpoint of a flow. A new one has this address, and is also free at `peer`.
+pub(super) fn map_at(
+    nat: &Nat44,
+    call: &mut Call<'_>,
+    flow: &FlowTuple,
+    address: Ipv4Addr,
+    peer: Endpoint,
+) -> Result<Endpoint, Halt> {
+    let FlowTuple { protocol, source: inside, destination: remote } = *flow;
     let tenant = call.tenant();
-    let slot = call.steering().slot(tenant, Side::Inside, &flow);
+    let steering = call.steering();
+    let slot = steering.slot(tenant, Side::Inside, flow);
     let key = with_remote(state_key::nat_out(tenant, protocol, inside), remote);
     if let Some(entry) = call.read(slot, &key)? {
         return Ok(Mapping::decode(&entry.value).to);
     }
-    // Servers expect the address of the control connection.
-    let seen = call.tuple().source.ipv4().filter(|address| nat.in_pool(*address));
-    let address = seen.or_else(|| nat.address_for(data, 0)).ok_or(DropReason::PortsExhausted)?;
-    let steering = call.steering();
-    for external in (0..PORTS_TRIED).filter_map(|at| nat.port_at(address, steering, &flow, at)) {
+    for external in (0..PORTS_TRIED).filter_map(|at| nat.port_at(address, steering, flow, at)) {
         let ends = Ends { tenant, protocol, inside, external, remote };
-        // Most servers connect from the port below their control port (RFC 959 section 3.2).
-        let usual = Ends { remote: Endpoint { port: peer.port.wrapping_sub(1), ..peer }, ..ends };
+        let usual = Ends { remote: peer, ..ends };
         if call.peek(slot, &ends.back())?.is_none() && call.peek(slot, &usual.back())?.is_none() {
             return Err(
                 call.commit(slot, |changes| nat.map_connection(ends, Life::Closing, changes))

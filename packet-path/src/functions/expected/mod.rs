@@ -13,6 +13,7 @@
 
 mod gate;
 mod mapping_gate;
+mod pool_gate;
 mod settings;
 #[cfg(test)]
 pub(super) mod test_network;
@@ -21,6 +22,7 @@ pub(super) use mapping_gate::map_listener;
 pub(super) use settings::Settings;
 
 use crate::extension::{Call, Counter, Halt, Loss, Setup, State, Term};
+use crate::packet::headers::tcp;
 use crate::verdict::DropReason;
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::flow::upkeep::Ending;
@@ -68,8 +70,25 @@ pub(super) struct Expected {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Origin {
     /// Both ports of the connection.
-    pub(super) ports: u32,
-    pub(super) sequence: u32,
+    ports: u32,
+    sequence: u32,
+}
+
+impl Origin {
+    /// Names the message at a sequence number of a flow.
+    pub(super) fn of(flow: &FlowTuple, sequence: u32) -> Self {
+        Self {
+            ports: u32::from(flow.source.port) << 16 | u32::from(flow.destination.port),
+            sequence,
+        }
+    }
+
+    /// Returns the flow of the message, given another one from its sender to its receiver.
+    const fn connection(self, other: &FlowTuple) -> FlowTuple {
+        let source = Endpoint { port: (self.ports >> 16) as u16, ..other.source };
+        let destination = Endpoint { port: self.ports as u16, ..other.destination };
+        FlowTuple { source, destination, ..*other }
+    }
 }
 
 /// The value of an entry.
@@ -109,6 +128,8 @@ pub(super) struct Expectations {
     /// Whether the chain has a function that refuses connections from outside.
     has_gates: bool,
     before_rules: bool,
+    /// Whether a NAT must give connections from inside the pool of their origin.
+    has_pools: bool,
     expected: Counter,
     admitted: Counter,
     over_limit: Counter,
@@ -124,7 +145,10 @@ impl Expectations {
     ) -> Self {
         let guards = gate::guards(setup);
         let nat = setup.built().nat().filter(|nat| nat.maps_connections()).cloned();
+        let has_pools = protocol == tcp::PROTOCOL
+            && setup.chain().nat.as_ref().is_some_and(|nat| !nat.pools.is_empty());
         let expectations = Self {
+            has_pools,
             protocol,
             timeout_s: settings.timeout_s,
             per_host: settings.expected_per_host.into(),
@@ -144,6 +168,9 @@ impl Expectations {
                 mapping_gate::MappingGate { nat, expectations, may_begin, server_ports },
             );
         }
+        if let Some(nat) = setup.built().nat().filter(|_| has_pools).cloned() {
+            setup.wrap("nat", pool_gate::PoolGate { nat, expectations, may_begin });
+        }
         expectations
     }
 
@@ -151,7 +178,7 @@ impl Expectations {
     pub(super) const fn help(&self, listener_side: Side) -> bool {
         match listener_side {
             Side::Inside => self.has_gates,
-            Side::Outside => self.before_rules,
+            Side::Outside => self.before_rules || self.has_pools,
         }
     }
 
@@ -228,21 +255,33 @@ impl Expectations {
 
     /// Takes a listener's expectation for the packet's flow. Returns whether the flow has one.
     fn take_for(&self, call: &mut Call<'_>, listener: Endpoint) -> Result<bool, Halt> {
+        Ok(self.take(call, listener, Some(self.admitted))?.is_some())
+    }
+
+    /// Does the same with another counter, and returns the expectation's origin.
+    fn take(
+        &self,
+        call: &mut Call<'_>,
+        listener: Endpoint,
+        counter: Option<Counter>,
+    ) -> Result<Option<Origin>, Halt> {
         let source = call.tuple().source;
         // In an entry, port 0 means that no flow has taken it.
         if source.port == 0 {
-            return Ok(false);
+            return Ok(None);
         }
         let listener_side = call.side().opposite();
         let expected = Expected { listener, listener_side, peer: source.address };
         let Place { slot, key } = self.place(call, expected);
-        let Some(entry) = call.peek(slot, &key)? else { return Ok(false) };
+        let Some(entry) = call.peek(slot, &key)? else { return Ok(None) };
         let old = Expectation::decode(&entry.value);
         if let Some(port) = old.taken_by {
-            return Ok(port == source.port);
+            return Ok((port == source.port).then_some(old.origin));
         }
         let taken = Expectation { taken_by: Some(source.port), ..old };
-        call.count_commit(self.admitted, 1);
+        if let Some(counter) = counter {
+            call.count_commit(counter, 1);
+        }
         Err(call.commit(slot, |changes| {
             changes.conditions.push(Condition::Version(key, entry.version));
             changes.writes.extend([put(key, taken.encode(), self.timeout_s), release(&key)]);

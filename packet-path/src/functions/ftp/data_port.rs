@@ -81,8 +81,7 @@ impl DataPorts {
         if !line.replacements.has_room() {
             return Ok(Some(self.unacknowledged));
         }
-        let data = FlowTuple { source: Endpoint { port, ..sender }, ..line.flow };
-        let Some(external) = self.external_source(call, &data)? else {
+        let Some(external) = self.external_source(call, &line.flow, port)? else {
             return Ok(Some(self.untranslatable));
         };
         let ignored = self.expect(call, &mut line)?;
@@ -90,12 +89,14 @@ impl DataPorts {
         Ok(ignored)
     }
 
-    /// Maps a flow's source. Returns `None` if the NAT44 does not translate the control connection.
+    /// Maps a sender's port. Returns `None` if the NAT44 does not translate the control connection.
     fn external_source(
         &self,
         call: &mut Call<'_>,
-        data: &FlowTuple,
+        control: &FlowTuple,
+        port: u16,
     ) -> Result<Option<SocketAddrV4>, Halt> {
+        let data = &FlowTuple { source: Endpoint { port, ..control.source }, ..*control };
         // A service of the load balancer may have an address of the NAT, as its clients inside do.
         let answer = call.tuple().reversed();
         let services = call.steering().service_map();
@@ -112,7 +113,7 @@ impl DataPorts {
                 let tenant = call.tenant();
                 let key = state_key::nat_out(tenant, data.protocol, data.source);
                 let Some(entry) = call.read(call.slot(), &key)? else {
-                    let map = |changes: &mut _| nat.map_listener(tenant, data, changes);
+                    let map = |changes: &mut _| nat.map_beside(tenant, control, port, changes);
                     return Err(call.commit(call.slot(), map));
                 };
                 Mapping::decode(&entry.value).to
@@ -132,8 +133,7 @@ impl DataPorts {
         let peer = destination.address;
         let at_port =
             |port| Expected { listener: Endpoint { port, ..source }, listener_side, peer };
-        let ports = u32::from(source.port) << 16 | u32::from(destination.port);
-        let origin = Origin { ports, sequence: line.at };
+        let origin = Origin::of(&line.flow, line.at);
         let port = line.announcement.port;
         let previous = core::mem::replace(line.last_port, port);
         if previous != 0 && previous != port {

@@ -46,6 +46,38 @@ fn all_modes_pass_a_nat_with_each_filter_in_both_directions() {
     }
 }
 
+const POOL: &str = "nat.pool = \
+    [{ name = 'ftp', addresses = ['198.51.100.21'], match = ['out tcp port 21'] }]";
+
+#[test]
+fn data_connections_get_the_pool_of_their_control_connection() {
+    for functions in ["nat ftp", "firewall nat ftp tftp"] {
+        for filtering in FILTERINGS {
+            let more = format!("{filtering}\n{POOL}\nftp.expected_per_host = 1");
+            let mut session = client_inside(functions, &more);
+            let of_pool = end("198.51.100.21:0").address;
+            assert_eq!(session.server.peer.address, of_pool);
+            for (port, mode) in [(3000, Mode::Pasv), (3001, Mode::Epsv)] {
+                let mut opener = session.announce(mode, port);
+                let network = &mut session.network;
+                network.kill_one();
+                assert_eq!(opener.connect(network).unwrap().peer.address, of_pool, "{filtering}");
+                let second = opener.calling(port, opener.peer).connect(network).unwrap();
+                assert_ne!(second.peer.address, of_pool, "{filtering}");
+            }
+            session.transfer(&Mode::ALL);
+        }
+    }
+}
+
+#[test]
+fn a_pool_opens_no_data_connection_that_rules_deny() {
+    let rules = "firewall.rules = ['allow out tcp port 21', 'deny out any']";
+    let mut session = client_inside(ALL, &format!("{POOL}\n{rules}"));
+    let refused = session.announce(Mode::Pasv, 2000).connect(&mut session.network);
+    assert_eq!(refused.unwrap_err(), "rule-denied");
+}
+
 #[test]
 fn all_modes_pass_a_nat_under_inspection() {
     let rule = r#"ips.rules = ['alert tcp any any -> any any (content:"never"; sid:1;)']"#;

@@ -8,11 +8,16 @@ impl<I: Inside> Nat<I> {
     /// Returns the request for an external port, for a flow with its external protocol.
     #[inline]
     pub(crate) fn take(&self, flow: &FlowTuple, wish: Wish) -> Take {
+        self.take_like(flow, flow.source.port, wish)
+    }
+
+    /// Does the same for any port of the flow's host.
+    #[inline(always)]
+    pub(super) fn take_like(&self, flow: &FlowTuple, like_port: u16, wish: Wish) -> Take {
         let FlowTuple { protocol, source, .. } = *flow;
         let holder = self.pool.holder_of(&source.address);
         // The pipe replaces `dice` by a random number.
-        let take =
-            Take { pool: self.pool.nat(), protocol, holder, like_port: source.port, dice: 0, wish };
+        let take = Take { pool: self.pool.nat(), protocol, holder, like_port, dice: 0, wish };
         if self.pools.is_none() && self.uplinks.is_none() { take } else { self.narrow(take, flow) }
     }
 
