@@ -5,10 +5,9 @@
 use super::mapping_gate::map_at;
 use super::{Expectations, PORT_MIN};
 use crate::extension::{Call, Halt, PacketFunction};
-use crate::functions::nat::nat44::{Nat44, Way};
+use crate::functions::nat::nat44::{Mapping, Nat44, Way};
 use crate::nf::state_key;
-use crate::verdict::DropReason;
-use nearstate_placement::Side;
+use nearstate_placement::{FlowTuple, Side};
 
 /// The wrapper of a NAT with named pools.
 #[derive(Debug)]
@@ -41,8 +40,7 @@ impl PoolGate {
         };
         let control = origin.connection(&data.reversed()).reversed();
         if self.nat.maps_connections() {
-            let address = self.nat.address_for(&control, 0).ok_or(DropReason::PortsExhausted)?;
-            return map_at(&self.nat, call, &data, address, data.destination).map(drop);
+            return self.map_connection(call, &control);
         }
         let tenant = call.tenant();
         if call
@@ -54,5 +52,20 @@ impl PoolGate {
         let map =
             |changes: &mut _| self.nat.map_beside(tenant, &control, data.source.port, changes);
         Err(call.commit(call.slot(), map))
+    }
+
+    /// Takes the address that the control connection has, also if the pools have changed since.
+    fn map_connection(&self, call: &mut Call<'_>, control: &FlowTuple) -> Result<(), Halt> {
+        let data = call.tuple();
+        let tenant = call.tenant();
+        let slot = call.steering().slot(tenant, Side::Inside, control);
+        let key = state_key::nat_out(tenant, control.protocol, control.source);
+        let entry = call.peek(slot, &state_key::with_remote(key, control.destination))?;
+        let address = entry.and_then(|it| Mapping::decode(&it.value).to.ipv4());
+        // Where the NAT chooses this address anyway, it tries more ports.
+        match address.filter(|it| Some(*it) != self.nat.address_for(&data, 0)) {
+            Some(address) => map_at(&self.nat, call, &data, address, data.destination).map(drop),
+            None => Ok(()),
+        }
     }
 }

@@ -176,7 +176,8 @@ impl<S: StoredState> Connection<S> {
     /// they free `slack_bytes`, or an eighth of that in a direction without bytes under way.
     pub(super) fn must_replace(&self, old: &Self, slack_bytes: u64) -> bool {
         let Record { halves, released_at, state } = &self.record;
-        // The second FIN acknowledges the first one again.
+        // The second FIN repeats the first one's acknowledgement. If both have crossed, the flow
+        // may keep its bytes for the short lifetime.
         let awaits_fin = halves.iter().any(|half| half.end.is_none());
         let has_changed = |direction: Direction| {
             let new = &halves[direction as usize];
