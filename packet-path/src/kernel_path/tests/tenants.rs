@@ -6,6 +6,8 @@ use super::node::{FIREWALL_AND_NAT, LINKS, Node, Packet, chain_of};
 use super::talk::WARMING_MAX;
 use crate::config::tenant::TenantFile;
 use crate::frame::{FramePool, Wire};
+use crate::kernel_path::flow::Flow;
+use crate::kernel_path::flow_map::{FlowMap, WAYS};
 use crate::kernel_path::twin;
 use crate::packet::headers::ethernet::MacAddress;
 use crate::packet::{PacketBuilder, parse};
@@ -206,6 +208,27 @@ fn a_changed_or_removed_tenant_loses_its_lines_and_the_others_keep_theirs() {
     assert_eq!(site.staying(&flows), [true, true, true, true, false, false, true, true]);
     site.node.round(&[]);
     assert_eq!(site.warm(&flows[4].0), [None, None]);
+}
+
+#[test]
+fn a_flow_keeps_its_own_way_where_another_tenant_has_filled_the_map() {
+    let mut site = Site::new();
+    let set_of = |Tagged(vlan, packet): &Tagged| {
+        let tuple = parse(&packet.bytes).unwrap().tuple;
+        let flow = Flow::of_tuple(Wire::new(Inside.into(), *vlan), &tuple);
+        FlowMap(&site.node.kernel.memory).home_of(&flow).set
+    };
+    let late = datagram(Inside, 2, HOST, SERVER);
+    let full = set_of(&late);
+    let all = (1024..=u16::MAX).map(|port| datagram(Inside, 1, Endpoint { port, ..HOST }, SERVER));
+    let mut rivals = Vec::from_iter(all.filter(|it| set_of(it) == full).take(WAYS));
+    rivals.push(datagram(Inside, 1, HOST, SERVER));
+    let warm = |packet: Tagged| (packet.clone(), site.warm(&packet)[1].clone().unwrap());
+    let flows = Vec::from_iter(rivals.into_iter().map(warm));
+
+    assert_eq!(site.warm(&late).map(|left| left.map(|it| it.0)), [Some(12), None]);
+    assert!(site.node.kernel.memory.counts().map_full > 0);
+    assert_eq!(site.staying(&flows), [true; WAYS + 1]);
 }
 
 #[test]
