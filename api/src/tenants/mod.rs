@@ -21,7 +21,8 @@ use utoipa::ToSchema;
 
 /// Most bytes of a note. The cluster keeps its first 200 characters.
 const NOTE_BYTES_MAX: usize = 1000;
-const FLOWS_GO_ON: &str = "the file is applied, but denied flows may go on: repeat the request";
+const FLOWS_GO_ON: &str =
+    "the file is applied, but denied flows may go on: apply it again to end them";
 
 /// A new file of a tenant.
 #[derive(Clone, Debug, Default)]
@@ -155,28 +156,29 @@ impl Api {
         let before = if ends_flows { self.client().tenant(name).await? } else { None };
         let mut report = self.apply_file(caller, Filed::Tenant(name), new).await?;
         if ends_flows {
-            // After an error, a client would repeat a change that has taken effect.
-            match self.end_denied_flows(caller, name, before.as_deref()).await {
-                Ok(ended) => {
-                    report.effects.push(format!("{} ended", counted(ended, "denied flow")))
-                }
-                Err(_) => report.warnings.push(FLOWS_GO_ON.to_owned()),
-            }
+            self.end_denied_flows(caller, before.as_deref(), &mut report).await;
         }
         Ok(report)
     }
 
-    /// Ends the open flows that a tenant's chain refuses. Returns their number.
-    async fn end_denied_flows(
+    /// Ends the open flows that a tenant's chain refuses, and adds that to the change's report.
+    pub(crate) async fn end_denied_flows(
         &self,
         caller: &Caller,
-        name: &str,
         before: Option<&Tenant>,
-    ) -> Result<usize, Problem> {
-        let tenant = self.client().existing_tenant(name).await?;
-        let flows =
-            self.paced(caller, self.client().end_refused_flows_of(tenant, before)).await??;
-        flows.silent_shards.is_empty().then_some(flows.ended).ok_or_else(|| refused(FLOWS_GO_ON))
+        report: &mut TenantChangeReport,
+    ) {
+        let ending = async {
+            let tenant = self.client().existing_tenant(&report.name).await.ok()?;
+            self.paced(caller, self.client().end_refused_flows_of(tenant, before)).await.ok()?.ok()
+        };
+        // After an error, a client would repeat a change that has taken effect.
+        match ending.await.filter(|flows| flows.silent_shards.is_empty()) {
+            Some(flows) => {
+                report.effects.push(format!("{} ended", counted(flows.ended, "denied flow")))
+            }
+            None => report.warnings.push(FLOWS_GO_ON.to_owned()),
+        }
     }
 
     /// Takes back the last change of a tenant.

@@ -150,6 +150,14 @@ fn a_tenant_decides_on_its_own_changes_and_never_on_those_of_the_operator() {
     own.call("POST /v1/tenants/t1/undo").assert_problem(422, "of the operator");
     let confirm = format!("POST /v1/tenants/t1/confirm?deadline_ms={}", report["rollback_at_ms"]);
     assert_eq!([(); 2].map(|()| site.admin.call(&confirm).status), [204; 2]);
+
+    for port in [SERVER.port, 3] {
+        own.send("PUT /v1/tenants/t1", &denying(port)).json(200);
+    }
+    site.wire.exchange(1);
+    let report = own.call("POST /v1/tenants/t1/undo?end_denied_flows=true").json(200);
+    assert!(report["effects"].to_string().contains("1 denied flow ended"), "{report}");
+    assert_eq!(site.wire.pass(Inside, 1, HOST, SERVER), Err(DropReason::RuleDenied));
 }
 
 fn ports_and_drops_are_those_of(number: u16, get: impl Fn(&str) -> serde_json::Value) {

@@ -134,18 +134,31 @@ async fn put_tenant(
 /// A second undo goes one change further back. `If-Match` makes a repeated request harmless.
 #[utoipa::path(
     post, path = "/v1/tenants/{tenant}/undo", security(("token" = ["operator"])),
-    params(Named, ChangeHeader),
+    params(Named, UndoQuery, ChangeHeader),
     responses((status = OK, body = TenantChangeReport, headers(("ETag" = String))))
 )]
 async fn undo_tenant(
     State(api): State<Api>,
     caller: OrTenant<Operator>,
     Path(named): Path<Named>,
+    Query(query): Query<UndoQuery>,
     headers: HeaderMap,
 ) -> Result<Versioned<TenantChangeReport>, Problem> {
     let visit = caller.visit(&api, &named.tenant).await?;
-    let report = api.undo_tenant(&visit, &ChangeHeader::read(&headers)?).await?;
+    let mut report = api.undo_tenant(&visit, &ChangeHeader::read(&headers)?).await?;
+    if query.end_denied_flows {
+        api.end_denied_flows(&visit.caller, Some(&visit.tenant), &mut report).await;
+    }
     Ok(Versioned(report.version, report))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct UndoQuery {
+    /// End the open flows that the restored firewall rules deny.
+    #[serde(default)]
+    end_denied_flows: bool,
 }
 
 /// Keeps the change of a tenant that waits for its confirmation. Status 409 if it is too late.
