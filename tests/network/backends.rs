@@ -200,8 +200,14 @@ fn verdicts_counts_and_drains_outlast_a_prober() {
     site.nodes.pop();
     site.rig.run(CLIENT, "touch 8");
     site.until("health", &json!(["up", "up"]));
-    site.until("connections", &json!([24, 0]));
-    let new = open(&site, 4);
+    // `backends` counts anew, but pipes get the counts only with their next round. Without those, a
+    // pipe takes the backends in turn.
+    let new = eventually(|| {
+        site.until("connections", &json!([24, 0]));
+        let new = open(&site, 4);
+        let chosen = Vec::from_iter(new.iter().map(|stream| backend_of(stream).unwrap()));
+        if chosen == [8; 4] { Ok(new) } else { Err(format!("the backends are {chosen:?}")) }
+    });
     site.until("connections", &json!([24, 4]));
     site.rig.run(CLIENT, "rm 7");
     old.iter().for_each(until_reset);
