@@ -86,6 +86,11 @@ impl Clamp {
         })
     }
 
+    /// Whether a follower has got a commit, or will get it after the apply.
+    pub(super) fn has_reported(&self, to: NodeId, commit: Option<Position>) -> bool {
+        lock(&self.0).sent.get(&to).is_some_and(|sent| index_of(sent.commit) >= index_of(commit))
+    }
+
     /// Notes an applied entry. Returns the reports that are now due.
     pub(super) fn note_applied(&self, applied: Position) -> Vec<(NodeId, Append)> {
         let mut state = lock(&self.0);

@@ -7,7 +7,8 @@
 //! one, because the later one ends at the same log position or after it.
 //!
 //! Followers apply their last entry slightly later because of this. No caller waits for followers:
-//! owners acknowledge commits, and a new owner applies its whole log before it answers.
+//! owners acknowledge commits, and a new owner applies its whole log before it answers. The wait is
+//! longer for a follower that reads nothing, or already knows of the commit.
 
 use core::pin::Pin;
 use core::time::Duration;
@@ -16,11 +17,14 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 /// How long an append without entries waits for the next append.
 const MERGE_DELAY: Duration = Duration::from_millis(1);
+/// The same if its follower does not need it.
+const LONG_DELAY: Duration = Duration::from_millis(8);
 
 /// The state of [`merge_commit_updates`].
-struct Merging<S, R, W> {
+struct Merging<S, R, W, N> {
     requests: Option<S>,
     may_wait: W,
+    is_needed: N,
     /// An append that arrived during the wait and does not replace the waiting one.
     next: Option<R>,
     /// One timer for all waits, because postponing a timer is cheap.
@@ -32,18 +36,19 @@ struct Merging<S, R, W> {
 pub(super) fn merge_commit_updates<'s, R: Send + 's>(
     requests: impl Stream<Item = R> + Unpin + Send + 's,
     may_wait: impl Fn(&R) -> bool + Send + 's,
+    is_needed: impl Fn(&R) -> bool + Send + 's,
     replaces: fn(&R, &R) -> bool,
 ) -> impl Stream<Item = (R, usize)> + Send + 's {
     let delay = Box::pin(sleep_until(Instant::now() + MERGE_DELAY));
-    let start = Merging { requests: Some(requests), may_wait, next: None, delay };
+    let start = Merging { requests: Some(requests), may_wait, is_needed, next: None, delay };
     stream::unfold(start, move |mut state| async move {
-        let Merging { requests, may_wait, next, delay } = &mut state;
+        let Merging { requests, may_wait, is_needed, next, delay } = &mut state;
         let mut request = match next.take() {
             Some(next) => next,
             None => requests.as_mut()?.next().await?,
         };
         let mut merged = 1;
-        let mut waits = false;
+        let mut since = None;
         while may_wait(&request)
             && let Some(more) = requests
         {
@@ -52,13 +57,17 @@ pub(super) fn merge_commit_updates<'s, R: Send + 's>(
                 None => {
                     // The timer is set only here, because setting it costs a system call and
                     // heartbeats usually come alone.
-                    if !core::mem::replace(&mut waits, true) {
-                        delay.as_mut().reset(Instant::now() + MERGE_DELAY);
+                    let now = Instant::now();
+                    let wait = if is_needed(&request) { MERGE_DELAY } else { LONG_DELAY };
+                    let end = *since.get_or_insert(now) + wait;
+                    if end <= now {
+                        break;
                     }
+                    delay.as_mut().reset(end);
                     tokio::select! {
                         biased;
                         following = more.next() => following,
-                        () = &mut *delay => break,
+                        () = &mut *delay => continue,
                     }
                 }
             };
@@ -94,11 +103,25 @@ mod tests {
         end - entries == *before
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_update_waits_longer_if_its_follower_does_not_need_it() {
+        let (sender, requests) = mpsc::unbounded();
+        let is_needed = |(end, _): &Request| *end == 7;
+        let mut merged =
+            Box::pin(merge_commit_updates(requests, is_commit_update, is_needed, replaces));
+        for end in [7, 8] {
+            let began = Instant::now();
+            sender.unbounded_send((end, 0)).unwrap();
+            assert_eq!(merged.next().await, Some(((end, 0), 1)));
+            assert_eq!(began.elapsed() >= LONG_DELAY, end == 8);
+        }
+    }
+
     #[tokio::test]
     async fn commit_updates_are_merged_with_the_next_append_or_sent_alone() {
         let (sender, requests) = mpsc::unbounded();
         let mut merge_commit_updates =
-            Box::pin(merge_commit_updates(requests, is_commit_update, replaces));
+            Box::pin(merge_commit_updates(requests, is_commit_update, |_| true, replaces));
         let send = |requests: &[Request]| {
             requests.iter().for_each(|request| sender.unbounded_send(*request).unwrap());
         };

@@ -285,11 +285,16 @@ impl RaftNetworkV2<Types> for PeerClient {
                         update: &AppendEntriesRequest<Types>| {
             next.prev_log_id == update.prev_log_id
         };
-        let sent = merge_commit_updates(asked, may_wait, replaces).map(move |(rpc, merged)| {
-            let prev = rpc.prev_log_id;
-            let answer = client.send_append(&rpc, ttl);
-            (last(&rpc), merged, async move { (answer.await, prev) })
-        });
+        let is_needed = |rpc: &AppendEntriesRequest<Types>| {
+            let commit = rpc.leader_commit.as_ref().map(convert::position);
+            client.reads.as_ref().is_none_or(|reads| reads.awaits_report(client.target, commit))
+        };
+        let sent =
+            merge_commit_updates(asked, may_wait, is_needed, replaces).map(move |(rpc, merged)| {
+                let prev = rpc.prev_log_id;
+                let answer = client.send_append(&rpc, ttl);
+                (last(&rpc), merged, async move { (answer.await, prev) })
+            });
         let answers =
             pipelined(sent, in_flight, is_whole).map(|((answer, prev), last)| match answer {
                 Ok(AppendEntriesResponse::Conflict) if prev.is_none() => {

@@ -142,13 +142,14 @@ mod tests {
         // The second append has no entries: it only reports a commit.
         let asked = stream::iter([(10, false), (10, true), (11, false)]);
         let asked = asked.inspect(move |(end, _)| noted.note(*end));
-        let appends = merge_commit_updates(asked, |(_, is_update)| *is_update, |_, _| true).map(
-            |((end, _), count)| {
-                let (answer, receiver) = oneshot::channel();
-                answers.unbounded_send(answer).unwrap();
-                (end, count, receiver)
-            },
-        );
+        let appends =
+            merge_commit_updates(asked, |(_, is_update)| *is_update, |_| true, |_, _| true).map(
+                |((end, _), count)| {
+                    let (answer, receiver) = oneshot::channel();
+                    answers.unbounded_send(answer).unwrap();
+                    (end, count, receiver)
+                },
+            );
         let mut answered = Box::pin(pipelined(appends, in_flight, whole));
         assert_eq!(answered.next().now_or_never(), None);
         let mut next = || sent.next().now_or_never().flatten().unwrap();

@@ -161,6 +161,12 @@ impl ReplicaReads {
         }
     }
 
+    /// Whether a follower reads its replica, and has got no report of a commit yet.
+    pub(super) fn awaits_report(&self, node: NodeId, commit: Option<Position>) -> bool {
+        let is_holder = self.holders().is_holder(node, boot_now());
+        is_holder && !self.clamp.has_reported(node, commit)
+    }
+
     /// Waits for a moment if this holder is about to apply an entry.
     pub(crate) async fn catch_up(&self, LogIndex(index): LogIndex) {
         if index <= self.reported.load(Ordering::Relaxed)
