@@ -139,7 +139,8 @@ struct RunArgs {
     /// The parts of the experiment `tenants`; `kernel` is left out without root [default: all]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST")]
     parts: Vec<TenantsPart>,
-    /// Duration of `soak`, from 1 to 10080 [default: 20]
+    /// Duration of `soak`, from 1 to 10080 [default: 20]. With it, `connections` loads one
+    /// external address for this time
     #[arg(long, value_name = "N")]
     minutes: Option<u32>,
     /// Seed from which `soak` draws its faults and changes [default: a random one]
@@ -206,9 +207,14 @@ fn run_experiment(name: &str, wanted: &RunArgs) -> CommandResult {
     options.minutes = wanted.minutes;
     options.seed = wanted.seed;
     options.program.clone_from(&wanted.program);
-    let is_for_soak = wanted.minutes.is_some() || wanted.seed.is_some() || wanted.program.is_some();
+    if wanted.minutes.is_some()
+        && !matches!(wanted.experiment, Experiment::Soak | Experiment::Connections)
+    {
+        return Err("only the experiments `soak` and `connections` take --minutes".into());
+    }
+    let is_for_soak = wanted.seed.is_some() || wanted.program.is_some();
     if is_for_soak && wanted.experiment != Experiment::Soak {
-        return Err("only the experiment `soak` takes --minutes, --seed and --program".into());
+        return Err("only the experiment `soak` takes --seed and --program".into());
     }
     if wanted.experiment == Experiment::Tenants {
         return conclude(&options.run_tenants()?, &wanted.out, true);

@@ -52,7 +52,7 @@ pub struct RunOptions {
     pub far: Option<FarEdge>,
     /// The directory that `lab/edge-guest` has built; `None` for its usual one.
     pub guest: Option<PathBuf>,
-    /// Duration of `soak` in minutes; `None` for its default.
+    /// Duration of `soak` in minutes, or of a load on one address in `connections`.
     pub minutes: Option<u32>,
     /// The seed of the steps of `soak`; `None` for a random one.
     pub seed: Option<u64>,
@@ -113,6 +113,7 @@ impl Lab {
             tenants: wanted.plan_of_tenants()?,
             edge: edge::Plan::new(&wanted).map_err(invalid)?,
             soak: soak::Plan::new(&wanted).map_err(invalid)?,
+            minutes: wanted.minutes,
             systems: wanted.systems,
             downloads,
             mix: wanted.mix,

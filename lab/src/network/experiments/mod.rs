@@ -84,6 +84,8 @@ pub enum Experiment {
 /// Options of an experiment.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
+    /// Lets `connections` load one external address for this time.
+    pub(crate) minutes: Option<u32>,
     /// Systems to compare; if empty, all that the experiment supports.
     pub(crate) systems: Vec<System>,
     pub(crate) downloads: DownloadsConfig,

@@ -31,13 +31,14 @@ pub(super) enum Protocol {
 }
 
 /// What the clients do.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Clients {
     pub(super) protocol: Protocol,
     pub(super) at_once: usize,
     /// The first three bytes of their addresses.
     pub(super) network: [u8; 3],
-    pub(super) server: SocketAddrV4,
+    /// Each client calls them in turn.
+    pub(super) servers: Vec<SocketAddrV4>,
 }
 
 /// The ended exchanges.
@@ -59,8 +60,8 @@ impl Clients {
     /// Begins exchanges until `ended` is set, and waits for the last ones. Counts in `answered`.
     pub(super) fn run(&self, ended: &AtomicBool, answered: &AtomicU64) -> io::Result<Exchanges> {
         let poller = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        let mut hosts = HOSTS.cycle();
-        let mut begin = |place| self.begin(&poller, place, hosts.next().unwrap_or(HOSTS.start));
+        let mut numbers = 0..;
+        let mut begin = |place| self.begin(&poller, place, numbers.next().unwrap_or(0));
         let all = (0..self.at_once).map(|place| begin(place).map(Some));
         let mut open = all.collect::<io::Result<Vec<_>>>()?;
         let mut events = Vec::with_capacity(self.at_once);
@@ -95,7 +96,9 @@ impl Clients {
         Ok(exchanges)
     }
 
-    fn begin(&self, poller: &OwnedFd, place: usize, host: u8) -> io::Result<Exchange> {
+    fn begin(&self, poller: &OwnedFd, place: usize, number: usize) -> io::Result<Exchange> {
+        let host = HOSTS.start + (number % HOSTS.len()) as u8;
+        let server = self.servers[(number + number / HOSTS.len()) % self.servers.len()];
         let began = Instant::now();
         let kind =
             if self.protocol == Protocol::Http { SocketType::STREAM } else { SocketType::DGRAM };
@@ -103,7 +106,7 @@ impl Clients {
         let socket = net::socket_with(AddressFamily::INET, kind, flags, None)?;
         let [a, b, c] = self.network;
         net::bind(&socket, &SocketAddrV4::new([a, b, c, host].into(), 0))?;
-        match net::connect(&socket, &self.server) {
+        match net::connect(&socket, &server) {
             Ok(()) | Err(Errno::INPROGRESS) => {}
             Err(error) => return Err(error.into()),
         }

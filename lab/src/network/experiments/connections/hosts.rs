@@ -1,13 +1,16 @@
 //! The addresses of the clients, and the servers that answer them.
 
-use super::clients::{ANSWERED_ADDRESS, BODY, Clients, HOSTS, Protocol};
+use super::clients::{ANSWERED_ADDRESS, BODY, Clients, Exchanges, HOSTS, Protocol};
 use super::{Function, Load};
 use crate::network::address_plan::{Host, SERVER, client};
 use crate::network::error::LabError;
+use crate::network::experiments::speed::meter::{self, Reading};
 use crate::network::namespaces::{Lab, find_program};
 use crate::network::servers::nginx_temporary_paths;
 use crate::network::system_under_test::{Daemon, until};
 use std::net::{SocketAddrV4, TcpStream};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 /// The address of the balancer's services.
 pub(super) const SERVICE: &str = "203.0.113.30";
@@ -71,7 +74,23 @@ impl<'a> Hosts<'a> {
 
     pub(super) fn clients(&self, Load { protocol, at_once }: Load) -> Clients {
         let server = SocketAddrV4::new(self.target.parse().expect("an address"), protocol.port());
-        Clients { protocol, at_once, network: self.network, server }
+        Clients { protocol, at_once, network: self.network, servers: vec![server] }
+    }
+
+    /// Runs clients for a time. The exchanges include those of the warm-up.
+    pub(super) fn measure(
+        &self,
+        clients: &Clients,
+        time: Duration,
+    ) -> Result<(Reading, Exchanges), LabError> {
+        let answered = AtomicU64::new(0);
+        let mut exchanges = Exchanges::default();
+        let generator = |ended: &AtomicBool| {
+            exchanges = self.lab.at(self.of_clients, || clients.run(ended, &answered))?;
+            Ok(())
+        };
+        let count = || Ok(answered.load(Ordering::Relaxed));
+        Ok((meter::measure([generator].into_iter(), count, time)?, exchanges))
     }
 }
 

@@ -7,9 +7,10 @@ mod clients;
 mod gateways;
 mod hosts;
 mod report;
+mod sustained;
 
 use super::Options;
-use super::speed::meter::{self, Reading};
+use super::speed::meter::Reading;
 use crate::network::address_plan::Host;
 use crate::network::cluster::Accident;
 use crate::network::error::LabError;
@@ -71,6 +72,9 @@ struct Kill {
 }
 
 pub(super) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
+    if let Some(minutes) = options.minutes {
+        return sustained::run(lab, minutes);
+    }
     let Options { systems, rounds, .. } = options;
     let is_wanted = |it: &&Gateway| systems.is_empty() || systems.contains(&it.system());
     let mut samples = Vec::new();
@@ -121,18 +125,10 @@ struct Bench<'a> {
 
 impl Bench<'_> {
     fn measure(&self, setting: Setting, time: Duration) -> Result<Sample, LabError> {
-        let Self { lab, hosts, .. } = *self;
-        let clients = hosts.clients(setting.load);
+        let clients = self.hosts.clients(setting.load);
         let counts_before = self.system.packet_counts()?;
         let frames_before = self.control_frames()?;
-        let answered = AtomicU64::new(0);
-        let mut exchanges = Exchanges::default();
-        let generator = |ended: &AtomicBool| {
-            exchanges = lab.at(hosts.of_clients, || clients.run(ended, &answered))?;
-            Ok(())
-        };
-        let count = || Ok(answered.load(Ordering::Relaxed));
-        let reading = meter::measure([generator].into_iter(), count, time)?;
+        let (reading, exchanges) = self.hosts.measure(&clients, time)?;
         let control_frames = self.control_frames()? - frames_before;
         let counts = self.settled_counts()?.since(counts_before);
         Ok(Sample { setting, reading, exchanges, counts, control_frames })
