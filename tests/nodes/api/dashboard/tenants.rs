@@ -3,6 +3,9 @@
 use super::demo::{NOTE, PAGES, Visitor};
 use crate::api::output;
 use crate::api::tenants::{Site, file};
+use crate::tenants::rig::{HOST, SERVER};
+use nearstate_nf_node::DropReason;
+use nearstate_placement::Side::Inside;
 
 /// Each page of t1, and something that it shows.
 pub(super) const TENANT_PAGES: [(&str, &str); 14] = [
@@ -82,6 +85,30 @@ fn a_session_of_a_tenant_opens_only_its_pages_and_their_links_stay_there() {
     the_file_is_checked_and_applied(&site, &own);
     own.post("/logout", &[]).says(303, "");
     assert_eq!(own.get("/tenants/t1").says(303, "").header("location"), "/login");
+}
+
+#[test]
+fn the_forms_end_denied_flows_on_request() {
+    let mut site = Site::start();
+    let operator = log_in(&site, "--role operator");
+    let denying = file(1).replace("port 1001", &format!("port {}", SERVER.port));
+    let settings = site.admin.get("/v1/settings");
+    let own = settings["document"].as_str().unwrap();
+    let mut own: toml::Table = own.parse().unwrap();
+    let firewall = toml::toml! { rules = ["deny out udp"] };
+    own["chain"].as_table_mut().unwrap().insert("firewall".into(), firewall.into());
+    let version = settings["version"].to_string();
+    for (tenant, path, document, reviewed) in [
+        (1, "/tenants/t1/settings", denying, ("is_reviewed", "true")),
+        (0, "/settings", own.to_string(), ("reviewed", &*version)),
+    ] {
+        let fields =
+            [("document", &*document), ("after", "1"), reviewed, ("end_denied_flows", "true")];
+        operator.post(path, &fields[..2]).says(200, "name=\"end_denied_flows\" value=\"true\"");
+        assert!(operator.post(path, &fields).response.status < 400);
+        assert_eq!(site.wire.pass(Inside, tenant, HOST, SERVER), Err(DropReason::RuleDenied));
+    }
+    site.wire.exchange(2);
 }
 
 fn the_file_is_checked_and_applied(site: &Site, own: &Visitor) {
