@@ -48,6 +48,9 @@ static long (*const skb_vlan_push)(struct __sk_buff *, __u16,
 #define TCP_BYTES 20
 /* A TCP header with a timestamp and the first word of a selective acknowledgement. */
 #define TCP_BYTES_READ 36
+#define TCP_FIN 0x01
+#define TCP_SYN_RST_ACK 0x16
+#define TCP_ACK 0x10
 #define EXTENSIONS_MAX 4
 /* A fingerprint covers the first bytes of a UDP payload, and the last word of a longer one. */
 #define FINGERPRINT_BYTES 32
@@ -79,6 +82,8 @@ static long (*const skb_vlan_push)(struct __sk_buff *, __u16,
 #define NEW_BOTH 3
 /* The frame goes to the owner of the slot in `new_port`. */
 #define DETOUR 4
+/* Beside these, the bit of a young line, which also forwards FINs (`young_lines.rs`). */
+#define YOUNG_AT 7
 #define MEMBER_WAYS 4
 
 struct node {
@@ -150,7 +155,7 @@ struct line {
 	__u8 pipe;
 	__u32 new_ipv4;
 	__u16 new_port;
-	/* NEW_SOURCE, NEW_DESTINATION, NEW_BOTH, DETOUR or 0. */
+	/* NEW_SOURCE, NEW_DESTINATION, NEW_BOTH, DETOUR or 0, and the bit YOUNG_AT. */
 	__u8 change;
 	/* The number of entries, from bit 4 on those that packets keep alive, and in bit 7 whether
 	 * the chain sees the packets come from outside. */
@@ -164,6 +169,13 @@ struct line {
 		/* With NEW_BOTH: the destination's address, and above it its port. */
 		__u64 second_end;
 	};
+};
+
+/* What the young lines in one place have forwarded. */
+struct steps {
+	__u32 packets;
+	/* The version of the last line with a FIN. */
+	__u32 closed;
 };
 
 /* The soft state beside a cell of a table (store/src/table/lifetimes.rs). */
@@ -222,6 +234,7 @@ ARRAY(hops, struct hop);
 /* For each set of lines, 16 bits of the hash of each key. */
 ARRAY(tags, __u64);
 ARRAY(lines, struct line);
+ARRAY(steps, struct steps);
 /* For each table, the end of its lease and its slots (store/src/table/export.rs). */
 ARRAY(standings, __u64);
 ARRAY(cells, struct cell);
@@ -250,6 +263,8 @@ struct packet {
 	__u8 *end;
 	__u32 is_v6;
 	__u32 is_tcp;
+	__u32 has_fin;
+	__u32 line_number;
 	__u32 payload_bytes;
 	/* Bytes of all headers, from the Ethernet header on. */
 	__u32 header_bytes;
@@ -342,7 +357,7 @@ INLINE int has_key(const struct line *line, const struct packet *packet, __u64 r
 }
 
 /* Returns the only line that may have the packet's key. */
-INLINE struct line *find_line(const struct packet *packet, __u64 rest_of_key)
+INLINE struct line *find_line(struct packet *packet, __u64 rest_of_key)
 {
 	const __u64 *words = (const __u64 *)addresses(packet);
 	__u64 hash = mix(packet->node->seed, words[0]), all, *place;
@@ -358,9 +373,11 @@ INLINE struct line *find_line(const struct packet *packet, __u64 rest_of_key)
 		return 0;
 	all = READ(*place);
 #pragma unroll
-	for (int way = 0; way < WAYS; way++)
+	for (int way = 0; way < WAYS; way++) {
+		packet->line_number = set * WAYS + way;
 		if ((__u16)(all >> 16 * way) == tag)
-			return element(&lines, set * WAYS + way);
+			return element(&lines, packet->line_number);
+	}
 	return 0;
 }
 
@@ -371,13 +388,14 @@ INLINE int is_last_sack(__u32 word, __u32 bytes)
 	return BIG32(word) == 0x01010500 + bytes - 2;
 }
 
-/* Returns the length of a TCP header without SYN, FIN and RST and with usual options, or 0. */
-INLINE __u32 plain_tcp_bytes(const __u8 *tcp, const __u8 *end)
+/* Returns the length of a TCP header without SYN and RST and with usual options, or 0. */
+INLINE __u32 plain_tcp_bytes(const __u8 *tcp, const __u8 *end, __u32 *has_fin)
 {
 	__u32 bytes;
 
-	if (tcp + TCP_BYTES > end || (tcp[13] & 0x17) != 0x10)
+	if (tcp + TCP_BYTES > end || (tcp[13] & TCP_SYN_RST_ACK) != TCP_ACK)
 		return 0;
+	*has_fin = tcp[13] & TCP_FIN;
 	bytes = (tcp[12] >> 4) * 4;
 	if (bytes == TCP_BYTES)
 		return bytes;
@@ -393,8 +411,8 @@ INLINE __u32 plain_tcp_bytes(const __u8 *tcp, const __u8 *end)
 	return tcp + TCP_BYTES_READ <= end && is_last_sack(AT(__u32, tcp, 32), bytes - 32) ? bytes : 0;
 }
 
-/* Whether router and chain treat this packet like all other plain ones of its flow. Sets the
- * lengths. */
+/* Whether router and chain treat this packet like all other plain ones of its flow, but for a
+ * FIN. Sets the lengths. */
 INLINE int is_plain(struct packet *packet)
 {
 	const struct __sk_buff *skb = packet->skb;
@@ -415,7 +433,7 @@ INLINE int is_plain(struct packet *packet)
 		length = BIG16(AT(__u16, ip, 2));
 	}
 	if (packet->is_tcp) {
-		header = plain_tcp_bytes(transport, packet->end);
+		header = plain_tcp_bytes(transport, packet->end, &packet->has_fin);
 	} else {
 		/* A long frame of UDP may be a tunnel, and the program cannot measure its segments. */
 		if (skb->gso_size || ip_bytes(packet) + BIG16(AT(__u16, transport, 4)) != length ||
@@ -489,6 +507,7 @@ struct decision {
 	__u32 account_number;
 	__u32 new_port;
 	__u32 change;
+	__u32 is_young;
 	__u32 entries;
 	__u32 table;
 };
@@ -543,11 +562,14 @@ INLINE int read_line(const struct line *line, const struct packet *packet,
 	decision->account_number = READ(decision->hop->account);
 	decision->account =
 		element(&accounts, number * ACCOUNTS_PER_PIPE + decision->account_number);
-	if (!decision->way || !decision->account ||
+	/* An ended line has the epoch 0, and so has an account without a tenant. */
+	if (!decision->way || !decision->account || !READ(line->epoch) ||
 	    READ(decision->account->epoch) != READ(line->epoch))
 		return 0;
 	decision->new_port = READ(line->new_port);
 	decision->change = READ(line->change);
+	decision->is_young = decision->change >> YOUNG_AT;
+	decision->change %= 1 << YOUNG_AT;
 	decision->entries = READ(line->entries);
 	if (packet->is_v6) {
 		decision->new_address[0] = READ(line->new_ipv6[0]);
@@ -579,6 +601,20 @@ INLINE int note_seen(const struct decision *decision, __u64 mark, __u64 tally)
 			return 0;
 	}
 	return 1;
+}
+
+/* Notes a segment of a young line. Fails if the pipe has ended the line, and may miss the note. */
+INLINE int note_step(const struct line *line, __u32 version, const struct packet *packet)
+{
+	struct steps *noted = element(&steps, packet->line_number);
+
+	if (!noted)
+		return 0;
+	if (packet->has_fin)
+		WRITE(noted->closed, version);
+	/* Also a fence before the next load. */
+	__sync_fetch_and_add(&noted->packets, 1);
+	return READ(line->version) == version;
 }
 
 /* What a translation has changed, as differences for checksums. */
@@ -787,7 +823,7 @@ INLINE __u32 forward_by(struct line *line, __u32 version, const struct packet *p
 	/* The clock comes after all reads (P2). */
 	now_ns = ktime_get_boot_ns() + packet->node->clock_offset_ns;
 	mark = (now_ns >> MARK_BITS) + 1;
-	if (now_ns >= decision.until_ns ||
+	if (now_ns >= decision.until_ns || (decision.is_young && !note_step(line, version, packet)) ||
 	    !note_seen(&decision, mark, segments << TALLY_BYTES_BITS | bytes))
 		return 0;
 	WRITE(line->recent, mark << 32 | next_number(packet));
@@ -879,7 +915,7 @@ INLINE __u32 serve(struct packet *packet)
 	version = READ(line->version);
 	if (!has_key(line, packet, rest_of_key))
 		return 0;
-	if (!is_usual || !is_plain(packet)) {
+	if (!is_usual || !is_plain(packet) || packet->has_fin > READ(line->change) >> YOUNG_AT) {
 		WRITE(line->gate, GATE_CLOSED);
 		return 0;
 	}
@@ -894,7 +930,7 @@ INLINE __u32 serve(struct packet *packet)
 		}
 	}
 	WRITE(line->recent, (READ(line->recent) & ~0xffffffffULL) | next_number(packet));
-	WRITE(line->gate, fingerprint(packet));
+	WRITE(line->gate, packet->has_fin ? GATE_CLOSED : fingerprint(packet));
 	return 0;
 }
 

@@ -156,6 +156,18 @@ impl TestCluster {
         Fates { now: self.now, tail: self.tail, tail_payload, all: vec![None; frames] }
     }
 
+    /// Commits a transaction of another client. Returns whether its conditions held.
+    #[cfg(test)]
+    pub(crate) fn commit(&mut self, changes: &Transaction) -> bool {
+        use nearstate_store::{Outcome, TransactionId};
+        self.starts += 1;
+        let id = TransactionId { client: self.starts, serial: 1 };
+        let mut store = self.store.borrow_mut();
+        store.submit(self.now, Token(0), &Transaction { id, ..changes.clone() }).unwrap();
+        let answer = store.poll(self.now);
+        matches!(answer, Some(Completion::Transaction { outcome: Ok(Outcome::Committed(_)), .. }))
+    }
+
     /// Lets the far node assume what a replica would lack: a current one, or an empty one.
     #[cfg(test)]
     pub(crate) fn give_far_node_a_replica(&mut self, is_current: bool) {

@@ -144,6 +144,16 @@ pub enum AnyMutant {
     AnswerEstablishes,
     /// 62: a follower drops a packet because its replica lacks an entry.
     DropsOnAssumedAbsence,
+    /// 63: a young line of the kernel path does not note the end of a handshake.
+    KernelOmitsAcknowledgement,
+    /// 64: a young line of the kernel path does not note a FIN.
+    KernelOmitsFin,
+    /// 65: a young line goes on after its pipe has settled the connection.
+    YoungLineOutlastsSettling,
+    /// 66: a NAT for servers takes a port that steers the answers to another slot.
+    PortOfOtherSlot,
+    /// 67: a FIN leaves the reassembler without a commit, as if it had joined another one.
+    FinLeavesUncommitted,
 }
 
 #[cfg(debug_assertions)]

@@ -45,6 +45,7 @@ const UPGRADES: Needs = Needs(false, Load::Of(Profile::Packets), Aim::Upgrades);
 const RESTORED: Needs = Needs(true, Load::Of(Profile::Registers), Aim::Operators);
 const SIGNATURES: Needs = Needs(false, Load::Function("ips"), Aim::Anything);
 const CONNECTIONS: Needs = Needs(false, Load::Function("connections"), Aim::Anything);
+const SERVER_NAT: Needs = Needs(false, Load::Function("server-nat"), Aim::Anything);
 const EDGE: Needs = Needs(false, Load::Edge, Aim::Anything);
 const TOGETHER: Needs = Needs(false, Load::Together, Aim::Anything);
 const TROUBLED: Load = Load::AtFollowers(Profile::Registers, Followers::Troubled);
@@ -117,6 +118,11 @@ const MUTANTS: &[(u8, AnyMutant, Needs, u64)] = &[
     (60, AnyMutant::SynRestartsOpenEntry, CONNECTIONS, 1),
     (61, AnyMutant::AnswerEstablishes, CONNECTIONS, 1),
     (62, AnyMutant::DropsOnAssumedAbsence, HOLDING_PIPES, 3),
+    (63, AnyMutant::KernelOmitsAcknowledgement, CONNECTIONS, 1),
+    (64, AnyMutant::KernelOmitsFin, CONNECTIONS, 1),
+    (65, AnyMutant::YoungLineOutlastsSettling, CONNECTIONS, 1),
+    (66, AnyMutant::PortOfOtherSlot, SERVER_NAT, 1),
+    (67, AnyMutant::FinLeavesUncommitted, SIGNATURES, 1),
 ];
 /// Seeds within which each has to be found once the one above finds it no more, unless
 /// `NEARSTATE_MUTANT_SEEDS` says otherwise. About one seed in a hundred finds the rarest bug.

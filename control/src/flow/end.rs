@@ -18,6 +18,7 @@ use nearstate_nf_node::config::chain::ChainConfig;
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::extension::OWN_KINDS;
 use nearstate_nf_node::nf::firewall;
+use nearstate_nf_node::nf::mapping::is_apart;
 use nearstate_nf_node::nf::nat44::Mapping;
 use nearstate_nf_node::nf::rules::RuleSet;
 use nearstate_nf_node::nf::state_key::{self, KeyKind};
@@ -429,7 +430,7 @@ impl FlowSelection {
     fn holds(&self, held: &HeldEntry) -> bool {
         let held = &flow_of(held);
         let key = &held.key;
-        let is_mapping = KeyKind::of(key) == Some(KeyKind::NatOut);
+        let is_mapping = matches!(KeyKind::of(key), Some(KeyKind::NatOut | KeyKind::NatIn));
         let remote = state_key::remote_of(key).filter(|_| is_mapping);
         match self {
             // A backend has other entries, with which these end.
@@ -472,6 +473,7 @@ fn ends_of(held: &HeldEntry) -> Option<[Endpoint; 2]> {
     }
     match KeyKind::of(&held.key)? {
         NatOut => Some([first, Mapping::decode(&held.value).to]),
+        KeyKind::NatIn if is_apart(&held.value) => Some([first, Mapping::decode(&held.value).to]),
         NatFilter | Firewall | Balance | BalanceReply | HairpinOut | HairpinIn => {
             Some([first, second])
         }

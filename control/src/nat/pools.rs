@@ -54,7 +54,8 @@ pub struct PoolUse {
     /// The blocks of the whole pool.
     #[serde(flatten)]
     pub total: BlockUse,
-    /// The blocks of the slot with the smallest share of free ones.
+    /// The blocks of the slot with the smallest share of free ones. A NAT for servers counts the
+    /// ports of one address at one server instead.
     pub fullest_slot: BlockUse,
     /// Largest number of blocks that a subscriber may have.
     pub blocks_per_subscriber: u16,

@@ -5,7 +5,7 @@ use crate::packet::parsed::Parsed;
 use core::any::Any;
 use core::fmt;
 use core::panic::{RefUnwindSafe, UnwindSafe};
-use nearstate_placement::Side;
+use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::Key;
 use nearstate_store::large::LargeEdit;
 
@@ -55,6 +55,11 @@ pub(crate) trait Surroundings {
     /// Returns the whole packet that waits behind the one in a place, or behind the current one.
     fn waiting(&self, _behind: Option<u32>) -> Option<Waiting<'_>> {
         None
+    }
+
+    /// Whether the burst has a later packet of the same flow and direction.
+    fn is_followed(&self, _tuple: &FlowTuple) -> bool {
+        false
     }
 
     /// Whether another packet waits for a transaction with a first condition on this key.

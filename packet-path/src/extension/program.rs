@@ -87,6 +87,9 @@ pub(crate) trait Reader {
     /// Requests bytes of a large value. The packet then waits.
     fn load(&mut self, _request: &LargeRequest) {}
 
+    /// Lets the packet wait for the end of its burst.
+    fn gather(&mut self) {}
+
     /// Tells a trace what the functions do.
     fn observe(&mut self, _sight: Sight) {}
 }

@@ -33,6 +33,7 @@ pub static SHIPPED: &[&Definition] = &[
     &reassembly::REASSEMBLY,
     &ips::IPS,
     &built_in::NAT,
+    &nat::nat44::adopted::ADOPTED,
     &nat::forwards::FORWARDS,
     &built_in::NAT64,
     &built_in::LOAD_BALANCER,

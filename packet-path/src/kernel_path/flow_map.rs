@@ -9,7 +9,7 @@
 
 use super::flow::Flow;
 use super::gate::Gate;
-use super::line::Line;
+use super::line::{Line, NO_EPOCH};
 use super::memory::{Memory, pair};
 use core::sync::atomic::{AtomicU64, Ordering, fence};
 use nearstate_store::Time;
@@ -84,6 +84,17 @@ impl Place<'_> {
         true
     }
 
+    pub(super) fn version(self) -> u32 {
+        self.words[VERSION].load(Ordering::SeqCst) as u32
+    }
+
+    /// Ends the line, and frees its place, unless it has another version by now.
+    pub(super) fn end(self, version: u32) {
+        let ended = pair(version.wrapping_add(2), NO_EPOCH);
+        let end = |head: u64| (head as u32 == version).then_some(ended);
+        let _ = self.words[VERSION].fetch_update(Ordering::SeqCst, Ordering::SeqCst, end);
+    }
+
     pub(super) fn gate(self) -> Gate {
         Gate::from_word(self.words[GATE].load(Ordering::Acquire))
     }
@@ -141,7 +152,10 @@ impl<'a> FlowMap<'a> {
     }
 
     fn place(self, set: usize, way: usize) -> Place<'a> {
-        let number = set * WAYS + way;
+        self.place_at(set * WAYS + way)
+    }
+
+    pub(super) fn place_at(self, number: usize) -> Place<'a> {
         Place { number, words: &self.0.lines.words().as_chunks().0[number] }
     }
 
@@ -159,8 +173,8 @@ impl<'a> FlowMap<'a> {
         place.read().filter(|line| line.flow == *flow).map(|line| Found { place, line })
     }
 
-    /// Adds the line of a flow that has none. Returns whether there was room.
-    pub(super) fn add(self, now: Time, home: Home, line: &Line) -> bool {
+    /// Adds the line of a flow that has none. Returns its place, if there was room.
+    pub(super) fn add(self, now: Time, home: Home, line: &Line) -> Option<Place<'a>> {
         let out_of_use = |way: usize| {
             let place = self.place(home.set, way);
             let is_free = |old: &Line| !self.0.is_current(old) || place.idle_ns(now) > IDLE_NS;
@@ -171,13 +185,14 @@ impl<'a> FlowMap<'a> {
             Some(way) => out_of_use(way),
             None => (0..WAYS).find_map(out_of_use),
         };
-        let Some((way, old)) = free else { return false };
-        if !self.place(home.set, way).write(now, &old, line) {
-            return false;
+        let (way, old) = free?;
+        let place = self.place(home.set, way);
+        if !place.write(now, &old, line) {
+            return None;
         }
         let shift = TAG_BITS * way;
         let with_tag = |tags| Some(tags & !(0xffff << shift) | u64::from(home.tag) << shift);
         let tags = &self.0.tags.words()[home.set];
-        tags.fetch_update(Ordering::Release, Ordering::Relaxed, with_tag).is_ok()
+        tags.fetch_update(Ordering::Release, Ordering::Relaxed, with_tag).ok().map(|_| place)
     }
 }

@@ -7,6 +7,8 @@
 //!
 //! A flow that always has packets in the pipe's queue would never get there, although the kernel
 //! path would end that queue. So the pipe opens such a gate after a while, and counts that.
+//!
+//! A young line begins with an open gate. Only with Fast Open can data follow its SYN unanswered.
 
 /// Time after which TCP segments may overtake acknowledgements without data, which does no harm.
 const ACKNOWLEDGEMENTS_WAIT_NS: u64 = 1_000_000;

@@ -4,7 +4,7 @@ use super::doubt::Doubt;
 use super::flow::{End, Flow};
 use super::flow_map::{FlowMap, Found};
 use super::gate::Gate;
-use super::line::Change;
+use super::line::{Change, NO_EPOCH};
 use super::memory::Memory;
 use super::twin;
 use crate::frame::Wire;
@@ -40,8 +40,9 @@ impl Memory {
         let map = FlowMap(self);
         let flows = wires.into_iter().map(|wire| Flow::of_tuple(wire, tuple));
         let found = flows.filter_map(|flow| map.find(map.home_of(&flow), &flow));
-        let Found { place, line } =
-            found.filter(|it| it.line.side == side).min_by_key(|it| it.place.idle_ns(now))?;
+        let Found { place, line } = found
+            .filter(|it| it.line.side == side && it.line.epoch != NO_EPOCH)
+            .min_by_key(|it| it.place.idle_ns(now))?;
         let to = Change::apply(line.change, line.flow);
         let source = to.get(End::Source);
         let destination = to.get(End::Destination);

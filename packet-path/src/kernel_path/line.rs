@@ -49,6 +49,8 @@ const NEW_SOURCE: u8 = 1;
 const NEW_DESTINATION: u8 = 2;
 const NEW_BOTH: u8 = 3;
 const DETOUR: u8 = 4;
+/// The bit of a young line, beside that number.
+const YOUNG: u8 = 1 << 7;
 
 /// A change, as the fields of a line hold it.
 #[derive(Default)]
@@ -72,6 +74,8 @@ pub(super) struct Line {
     pub(super) epoch: u32,
     /// The place of the next hop among those of the pipe. It also names the tenant.
     pub(super) hop: u16,
+    /// Whether the program also forwards FINs, and notes each segment (`young_lines`).
+    pub(super) is_young: bool,
 }
 
 /// The program cannot make a translation.
@@ -145,6 +149,7 @@ impl Line {
         let [first_address, second, third, fourth] = self.flow.address_words();
         let ChangeFields { kind, port, words: [new_low, new_high] } =
             self.change.map(Change::encode).unwrap_or_default();
+        let kind = kind | if self.is_young { YOUNG } else { 0 };
         let [high, low] = port.to_be_bytes();
         let side = if self.side == Side::Outside { FROM_OUTSIDE } else { 0 };
         let entries = spots.len() as u8 | alive << ALIVE | side;
@@ -185,7 +190,12 @@ impl Line {
         Self {
             flow: Flow::from_words([first_address, second, third, fourth], rest_of_key),
             side: if entries & FROM_OUTSIDE == 0 { Side::Inside } else { Side::Outside },
-            change: Change::decode(ChangeFields { kind, port, words: [new_low, new_high] }),
+            change: Change::decode(ChangeFields {
+                kind: kind & !YOUNG,
+                port,
+                words: [new_low, new_high],
+            }),
+            is_young: kind & YOUNG != 0,
             reads: Reads { shard: ShardId(u16::from(table) + 1), spots, alive },
             pipe,
             epoch: (head >> 32) as u32,

@@ -94,7 +94,7 @@ impl Shape {
     }
 
     /// Returns all arrays, for a host with this number of processors.
-    pub(super) fn arrays(self, processors: usize) -> [Array; 14] {
+    pub(super) fn arrays(self, processors: usize) -> [Array; 15] {
         let tables = usize::from(self.tables);
         let of_words =
             |name, words, entries| Array { name, value_bytes: words * WORD_BYTES, entries };
@@ -110,6 +110,7 @@ impl Shape {
             of_words("standings", 1, tables * STANDING_WORDS),
             of_words("cells", TableExport::CELL_BYTES / WORD_BYTES, tables * self.cells()),
             of_words("accounts", KernelAccounts::WORDS, self.pipes * KernelAccounts::COUNT),
+            of_words("steps", 1, self.lines()),
             of_words("members", MEMBER_WAYS, MEMBER_SETS),
             of_words("shards", 1, self.slots as usize),
             of_words("ways", WAY_WORDS, tables + 1),
@@ -234,6 +235,8 @@ pub struct Memory {
     hops: Region,
     pub(super) tags: Region,
     pub(super) lines: Region,
+    /// By line: what `young_lines` describes.
+    pub(super) steps: Region,
     arrivals: Region,
     counts: Region,
     /// By shard, from shard 1 on.
@@ -277,7 +280,7 @@ impl Memory {
             map(Part { array: array.name, offset: number * bytes, bytes })
         };
         let whole = |array| part(array, 0, 1);
-        let [accounts, rest @ ..] = rest;
+        let [accounts, steps, rest @ ..] = rest;
         let of_pipe = |at| Ok(Arc::new(KernelAccounts::new(part(accounts, at, shape.pipes)?)));
         let [members, slots, ways] = rest.map(whole);
         let detours = DetourRegions { members: members?, slots: slots?, ways: ways? };
@@ -292,6 +295,7 @@ impl Memory {
             hops: whole(hops)?,
             tags: whole(tags)?,
             lines: whole(lines)?,
+            steps: whole(steps)?,
             arrivals: whole(arrivals)?,
             counts: whole(counts)?,
             tables: (0..count).map(export).collect::<io::Result<_>>()?,

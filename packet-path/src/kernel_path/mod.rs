@@ -5,8 +5,8 @@
 //! decision for a flow into a *line* of the flow map (`writer`, `flow_map`, `line`). For each
 //! packet the program checks what the pipe's fast path checks, in the same memory: the lease, the
 //! stamps of the entries, and the slot. It also checks the *epoch* of the tenant's settings and
-//! routes (`epochs`). So no commit waits for the program, and no line is ever invalidated. All
-//! other frames go to the pipe.
+//! routes (`epochs`). So no commit waits for the program. New TCP connections get their lines at
+//! once (`young_lines`). All other frames go to the pipe.
 //!
 //! **Invariant:** The program leaves a frame to the pipe unchanged, or sends what the pipe would
 //! send. Only checksums of TCP and UDP are not verified. Test:
@@ -72,6 +72,7 @@ mod stand_in;
 pub(crate) mod tests;
 mod twin;
 mod writer;
+mod young_lines;
 
 pub use attachment::{Hooks, KernelPath, Setup, is_offered_on};
 pub use doubt::Doubt;
@@ -81,3 +82,4 @@ pub use off::Off;
 pub use off::OffReason;
 pub use stand_in::StandIn;
 pub use writer::{DEADLINE_MS, FlowWriter, Sent};
+pub(crate) use young_lines::{Forwarded, YoungLine};

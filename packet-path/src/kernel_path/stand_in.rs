@@ -8,13 +8,11 @@ use super::flow_map::FlowMap;
 use super::memory::{Link, Memory, Part, Shape};
 use super::twin::{self, Doubt};
 use super::writer::FlowWriter;
-use crate::frame::{FRAME_BYTES, Frame, Wire};
-use crate::packet::headers::ethernet::MacAddress;
-use crate::router::neighbours::Station;
-use crate::router::{Hop, Neighbour, Router};
+use crate::frame::{Frame, Wire};
+use crate::router::{Hop, Router};
 use core::sync::atomic::Ordering;
 use nearstate_placement::Side;
-use nearstate_store::{Address, LeaseCell, Region, ShardId, Spot, TableExport, Time};
+use nearstate_store::{LeaseCell, Region, ShardId, Spot, TableExport, Time};
 use std::io;
 use std::sync::Arc;
 
@@ -112,13 +110,9 @@ impl StandIn {
         FlowWriter::new(self.0.clone(), pipe).eager()
     }
 
-    /// Ends a round of a pipe that has sent all its packets. Each side has one next hop.
+    /// Ends a round of a pipe that has sent all its packets.
     pub(crate) fn settle(writer: &mut FlowWriter, now: Time) {
         writer.renew(now);
-        writer.settle(now, |passage| {
-            let side = passage.side.opposite();
-            let neighbour = Neighbour::of_node(Station::new(side, Address::v4([0; 4])));
-            Some(Hop { neighbour, mac: MacAddress::BROADCAST, wire: side.into(), mtu: FRAME_BYTES })
-        });
+        writer.settle(now, |passage| Some(Hop::without_router(passage)));
     }
 }

@@ -9,6 +9,7 @@ use super::flow_map::{FlowMap, Found};
 use super::gate::Gate;
 use super::line::{Change, Line};
 use super::memory::{HopWay, Memory};
+use super::young_lines;
 use crate::frame::{Frame, Wire};
 use crate::packet::checksum::{Sum, update_at};
 use crate::packet::headers::ethernet::{EthernetFrame, HEADER_BYTES as IP_AT};
@@ -126,7 +127,7 @@ pub(super) fn translate(
     let flow = flow.ok_or(Doubt::NoLine)?;
     let map = FlowMap(memory);
     let Found { place, line } = map.find(map.home_of(&flow), &flow).ok_or(Doubt::NoLine)?;
-    if !(is_routed && is_usual && is_plain(&packet)) {
+    if !(is_routed && is_usual && is_plain_or_fin(&packet)) || has_fin(&packet) && !line.is_young {
         place.set_gate(Gate::Closed);
         return Err(Doubt::NotPlain);
     }
@@ -135,13 +136,16 @@ pub(super) fn translate(
         let cleared = check(memory, now, &line)?;
         require(!(cleared.is_detour && is_detoured), Doubt::Detour)?;
         require(packet.ip.len() <= cleared.hop.mtu, Doubt::TooLong)?;
+        if line.is_young {
+            young_lines::note(memory, place, has_fin(&packet));
+        }
         require(note_seen(memory, now, &line, Tally::packet(frame.len)), Doubt::Stamp)?;
         Ok(cleared)
     });
     let next_number = if flow.is_tcp() { fingerprint.next_number() } else { 0 };
     place.set_recent(next_number, cleared.is_ok().then_some(now));
     if cleared.is_err() {
-        place.set_gate(Gate::Behind(fingerprint));
+        place.set_gate(if has_fin(&packet) { Gate::Closed } else { Gate::Behind(fingerprint) });
         return cleared;
     }
     if let Some(Change::Detour(_)) = line.change {
@@ -198,6 +202,16 @@ fn flow_of_unusual(packet: &IpPacket<'_>) -> Option<Flow> {
 }
 
 pub(super) fn is_plain(packet: &IpPacket<'_>) -> bool {
+    is_plain_or_fin(packet) && !has_fin(packet)
+}
+
+/// The packet must have passed [`is_plain_or_fin`].
+fn has_fin(packet: &IpPacket<'_>) -> bool {
+    packet.protocol() == tcp::PROTOCOL
+        && packet.transport()[tcp::field::FLAGS] & tcp::flags::FIN != 0
+}
+
+fn is_plain_or_fin(packet: &IpPacket<'_>) -> bool {
     let transport = packet.transport();
     let length = packet.length();
     let header_bytes = if packet.protocol() == tcp::PROTOCOL {
@@ -213,9 +227,9 @@ pub(super) fn is_plain(packet: &IpPacket<'_>) -> bool {
         && (packet.is_v6 || Sum::of(&packet.ip[..ipv4::HEADER_BYTES]).is_valid())
 }
 
-/// Returns the length of a TCP header without SYN, FIN and RST and with usual options.
+/// Returns the length of a TCP header without SYN and RST and with usual options.
 fn plain_tcp_bytes(segment: &[u8]) -> Option<usize> {
-    use tcp::flags::{ACK, FIN, RST, SYN};
+    use tcp::flags::{ACK, RST, SYN};
     let bytes = usize::from(segment.get(tcp::field::OFFSET)? >> 4) * 4;
     let options = match segment.get(tcp::HEADER_BYTES..bytes)? {
         // Two no-operations and a timestamp.
@@ -227,7 +241,7 @@ fn plain_tcp_bytes(segment: &[u8]) -> Option<usize> {
         [1, 1, 5, length, ..] => usize::from(*length) + 2 == options.len(),
         rest => rest.is_empty(),
     };
-    (is_usual && segment[tcp::field::FLAGS] & (ACK | FIN | RST | SYN) == ACK).then_some(bytes)
+    (is_usual && segment[tcp::field::FLAGS] & (ACK | RST | SYN) == ACK).then_some(bytes)
 }
 
 /// Replaces the addresses and ports of a plain packet, and updates its checksums.

@@ -6,12 +6,13 @@
 
 use super::epochs::Epochs;
 use super::flow::{Flow, IpPacket};
-use super::flow_map::{FlowMap, Found, Home, WAYS};
+use super::flow_map::{FlowMap, Found, Home, Place, WAYS};
 use super::gate::{self, Fingerprint, Gate, Opening, Queueing};
 use super::hops::{HopKey, Hops};
 use super::line::{Change, Line, Reads, Unsupported};
 use super::memory::Memory;
 use super::twin;
+use super::young_lines::YoungLine;
 use crate::frame::{BURST_MAX, Frame, Mark};
 use crate::packet::headers::{ethernet, ipv6, tcp};
 use crate::router::neighbours::ChangedNeighbours;
@@ -19,11 +20,11 @@ use crate::router::{Hop, Neighbour, Passage, Router};
 use crate::tail::TailSize;
 use arrayvec::ArrayVec;
 use core::sync::atomic::{AtomicU64, Ordering};
-use nearstate_placement::Side;
+use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{ShardId, SlotId, TenantId, Time};
 use std::sync::Arc;
 
-/// Packets of a flow in the fast path from which it gets a line. Short flows stay out of the map.
+/// Packets of a flow in the fast path from which it gets a line, unless it has had a young one.
 const PACKETS_MIN: u16 = 8;
 /// Bits of a candidate's word that count its packets. The others are a part of its tag.
 const COUNT_BITS: u16 = 0xf;
@@ -57,6 +58,13 @@ struct Offer {
     reads: Reads,
     /// The packet, if the pipe has left the flow's sequence number to the line.
     packet: Option<Fingerprint>,
+}
+
+/// The place of a next hop, and the epoch in which it holds.
+#[derive(Clone, Copy, Debug)]
+struct PlacedHop {
+    hop: u16,
+    epoch: u32,
 }
 
 /// See the module documentation.
@@ -172,6 +180,50 @@ impl FlowWriter {
         is_seen
     }
 
+    /// Writes the young line of a SYN or its answer, which is about to leave with another tuple.
+    pub(crate) fn add_young(
+        &mut self,
+        now: Time,
+        Sent { tenant, frame, reads, .. }: Sent<'_>,
+        leaves_as: &FlowTuple,
+        hop_towards: impl FnOnce(Passage) -> Option<Hop>,
+    ) -> Option<YoungLine> {
+        if self.memory.is_displaced() || !self.has_lease(now, reads.shard) {
+            return None;
+        }
+        let flow = self.packet_of(tenant, frame).filter(twin::has_usual_header)?.flow();
+        let translated = Flow::of_tuple(flow.wire, leaves_as);
+        let change = Change::between(&flow, &translated).ok()?;
+        let side = frame.side;
+        let leaves = translated.ends();
+        let passage = Passage { tenant, wire: flow.wire, side, arrives: flow.ends(), leaves };
+        let PlacedHop { hop, epoch } = self.place_hop(tenant, hop_towards(passage)?)?;
+        let new = Line { flow, side, change, reads, pipe: self.pipe, epoch, hop, is_young: true };
+        let map = FlowMap(&self.memory);
+        let home = map.home_of(&flow);
+        let place = match map.find(home, &flow) {
+            Some(Found { place, line }) => {
+                place.set_gate(Gate::Closed);
+                place.set_recent(0, Some(now));
+                place.write(now, &line, &new).then_some(place)?
+            }
+            None => self.add(now, home, &new)?,
+        };
+        YoungLine::at(&self.memory, place).inspect(|_| place.set_gate(Gate::Open))
+    }
+
+    /// Adds a line, and counts the result.
+    fn add(&self, now: Time, home: Home, line: &Line) -> Option<Place<'_>> {
+        let place = FlowMap(&self.memory).add(now, home, line);
+        let counts = &self.memory.map_counts;
+        count(if place.is_some() { &counts.lines_added } else { &counts.map_full });
+        place
+    }
+
+    pub(crate) const fn memory(&self) -> &Arc<Memory> {
+        &self.memory
+    }
+
     /// Returns the packet of an arrived frame with its wire, unless its tenant stays in the pipe.
     #[inline]
     fn packet_of<'a>(&self, tenant: TenantId, frame: &'a Frame) -> Option<IpPacket<'a>> {
@@ -215,30 +267,32 @@ impl FlowWriter {
             let leaves = Change::apply(change, flow).ends();
             let passage = Passage { tenant, wire: flow.wire, side, arrives: flow.ends(), leaves };
             if let Some(Change::Detour(_)) = change {
-                self.write_line(now, offer, 0, self.epochs.default.epoch);
-            } else if let Some(hop) = hop_towards(passage) {
-                self.settle_one(now, offer, hop);
+                self.write_line(now, offer, PlacedHop { hop: 0, epoch: self.epochs.default.epoch });
+            } else if let Some(hop) = hop_towards(passage).and_then(|it| self.place_hop(tenant, it))
+            {
+                self.write_line(now, offer, hop);
             }
         }
     }
 
-    fn settle_one(&mut self, now: Time, offer: Offer, hop: Hop) {
-        let Some(lines) = self.epochs.get(offer.tenant) else { return };
-        let Some(hop) = self.hops.place(&self.memory, offer.tenant, hop, lines.account) else {
+    fn place_hop(&mut self, tenant: TenantId, hop: Hop) -> Option<PlacedHop> {
+        let lines = self.epochs.get(tenant)?;
+        let Some(hop) = self.hops.place(&self.memory, tenant, hop, lines.account) else {
             count(&self.memory.map_counts.hops_full);
-            return self.begin_epoch();
+            self.begin_epoch();
+            return None;
         };
-        self.write_line(now, offer, hop, lines.epoch);
+        Some(PlacedHop { hop, epoch: lines.epoch })
     }
 
-    fn write_line(&mut self, now: Time, offer: Offer, hop: u16, epoch: u32) {
+    fn write_line(&mut self, now: Time, offer: Offer, PlacedHop { hop, epoch }: PlacedHop) {
         let Offer { flow, side, home, change, reads, packet, .. } = offer;
-        let new = Line { flow, side, change, reads, pipe: self.pipe, epoch, hop };
+        let new = Line { flow, side, change, reads, pipe: self.pipe, epoch, hop, is_young: false };
         let map = FlowMap(&self.memory);
         let counts = &self.memory.map_counts;
         let Some(Found { place, line }) = map.find(home, &flow) else {
-            let is_added = map.add(now, home, &new);
-            return count(if is_added { &counts.lines_added } else { &counts.map_full });
+            self.add(now, home, &new);
+            return;
         };
         if line != new && !place.write(now, &line, &new) {
             return;

@@ -18,6 +18,7 @@ use crate::nf::rules::Point;
 use crate::packet::headers::tcp::flags::RST;
 use crate::packet::parsed::{Parsed, Transport};
 use crate::packet::{Verify, parse_verifying};
+use crate::pipe::deferral::Leaving;
 use crate::pipe::extension::{Ending, Position};
 use crate::pipe::fast_path::{self, Lookup, ReadLog, rewrite_cached};
 use crate::pipe::flow_cache::NO_LINE;
@@ -250,7 +251,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             let tail = out.tail_of(frame);
             let progress = match self.tenants.is_extended(frame) {
                 false => self.walk_lane(now, at + taken, frame, tail),
-                true => self.walk_extended_lane(now, at + taken, frame, tail, out),
+                true => self.walk_extended_lane(now, at + taken..at + left.len(), frame, tail, out),
             };
             match progress {
                 Progress::Decided { verdict: Err(reason), .. }
@@ -264,6 +265,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                     break;
                 }
                 Progress::Decided { verdict, valid_until } => {
+                    if verdict.is_ok() {
+                        self.offer_young(now, Leaving::Lane(at + taken, frame), out);
+                    }
                     self.lanes.lanes[at + taken].verdict = verdict;
                     self.lanes.lookups[at + taken].valid_until = valid_until;
                     decided.valid_until = decided.valid_until.min(valid_until);

@@ -17,6 +17,7 @@ mod edge_path;
 pub mod errands;
 #[doc(hidden)]
 pub mod optimized;
+mod polling;
 
 pub use announcer::Announcer;
 pub use announcer::Trouble;
@@ -45,6 +46,7 @@ use core::time::Duration;
 use errands::{Edge, Errands};
 use nearstate_store::host::clock;
 use nearstate_store::{Doorbell, TenantId, Time};
+use polling::Polling;
 use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -256,6 +258,7 @@ struct Driver<S, C> {
     links: LinkFollower,
     errands: Arc<Errands>,
     load: LoadWatch,
+    polling: Polling,
     /// Requests of other threads for the router.
     announcer: Announcer,
     /// The connection to the other packet threads of the node.
@@ -285,6 +288,7 @@ impl<S: StateAccess, C: Stages + 'static> Driver<S, C> {
             links: LinkFollower::default(),
             errands: Arc::default(),
             load: LoadWatch::new(),
+            polling: Polling::default(),
             announcer,
             sibling,
             drops: Arc::default(),
@@ -320,8 +324,12 @@ impl<S: StateAccess, C: Stages + 'static> Driver<S, C> {
             *idle = 0;
             return true;
         }
-        *idle += 1;
         self.load.note_idle();
+        if self.yields() {
+            *idle = IDLE_ROUNDS - 1;
+            return false;
+        }
+        *idle += 1;
         if *idle < IDLE_ROUNDS {
             core::hint::spin_loop();
         } else {
@@ -332,6 +340,19 @@ impl<S: StateAccess, C: Stages + 'static> Driver<S, C> {
             self.port.wait(&self.bell, seen, timeout);
         }
         false
+    }
+
+    /// Lets other threads run, if this one is to poll. Returns whether it did.
+    fn yields(&mut self) -> bool {
+        let Some(last_handshake) = self.pipe.deferral.last_handshake else { return false };
+        let now = clock::boot_now();
+        if !self.polling.is_on(now, last_handshake) {
+            self.pipe.deferral.last_handshake = None;
+            return false;
+        }
+        thread::yield_now();
+        self.polling.note_yield(now, clock::boot_now());
+        true
     }
 
     /// Receives packets if there is room for them. Returns their number.

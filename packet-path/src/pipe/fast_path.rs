@@ -517,7 +517,9 @@ pub(super) fn is_unexpected_reset(
     });
     let in_cache = in_cache.filter(|number| *number != NUMBER_IN_KERNEL);
     let tenant = if tag == CacheTag::NONE { Mark::CLUSTER } else { frame.mark().tenant };
-    let expected = in_cache.or_else(|| kernel?.next_number(tenant, frame));
+    let in_kernel = kernel.and_then(|kernel| kernel.next_number(tenant, frame));
     let lookup = Lookup { key, ip, ..Lookup::default() };
-    expected.is_some_and(|number| number != next_number(frame, &lookup, TailSize::NONE))
+    let number = Some(next_number(frame, &lookup, TailSize::NONE));
+    // Beside a young line, the cache may have the number of an earlier connection.
+    in_cache.or(in_kernel).is_some() && ![in_cache, in_kernel].contains(&number)
 }

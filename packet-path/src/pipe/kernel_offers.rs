@@ -30,6 +30,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Lets this pipe give flows to the kernel path.
     #[doc(hidden)]
     pub fn set_kernel(&mut self, writer: FlowWriter) {
+        self.deferral.kernel = Some(writer.memory().clone());
         self.kernel = Some(Box::new(writer));
     }
 

@@ -90,6 +90,7 @@ use crate::pipe::fragments::{EarlyFragments, FragmentInfo, ParkedFragments};
 use crate::pipe::parking::Parking;
 use crate::pipe::pcp_requests::PcpRequests;
 use crate::pipe::tenants::{TenantChain, Tenants};
+use crate::router::Router;
 use crate::state::cluster::STORE_PATIENCE_MS;
 use crate::state_access::{Completion, StateAccess};
 use crate::tail::TailSize;
@@ -180,6 +181,12 @@ pub trait Output {
     #[doc(hidden)]
     #[inline(always)]
     fn expect(&self, _frames: &[Frame]) {}
+
+    /// Returns the router that [`Output::leave`] uses.
+    #[doc(hidden)]
+    fn router(&self) -> Option<&Router> {
+        None
+    }
 
     /// Takes a dropped packet.
     fn dropped(&mut self, frame: Frame, reason: DropReason);

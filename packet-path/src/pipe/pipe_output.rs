@@ -458,6 +458,10 @@ impl<'a> PipeOutput<'a> {
 }
 
 impl Output for PipeOutput<'_> {
+    fn router(&self) -> Option<&Router> {
+        self.router.as_deref()
+    }
+
     fn clock(&mut self) -> Time {
         self.waited = false;
         clock::boot_now()

@@ -12,6 +12,7 @@ use crate::extension::Refused;
 use crate::frame::Frame;
 use crate::nf::Packet;
 use crate::packet::{self, Verify};
+use crate::pipe::deferral::Leaving;
 use crate::pipe::extension::{Ending, Position};
 use crate::pipe::fragments::{self, FragmentInfo, Work};
 use crate::pipe::parking::{Answer, Arrived, FlowCount, Parked, Phase};
@@ -351,7 +352,10 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
             Ok(()) if self.begin_join(after, place) => {
                 self.process_again(LEASES_OVER_MAX, after, place, out)
             }
-            Ok(()) => Some(End::Leave(valid_until)),
+            Ok(()) => {
+                self.offer_young(after, Leaving::Parked(place), out);
+                Some(End::Leave(valid_until))
+            }
             Err(reason) => Some(End::Drop(reason)),
         }
     }
@@ -462,6 +466,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
                 None
             }
             Progress::Stopped(Stop::BurstNotOver) => {
+                self.resume_after_burst(place);
                 self.parking.get_mut(place).phase = Phase::Waiting;
                 self.claim_first_key(place);
                 None

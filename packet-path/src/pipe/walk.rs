@@ -54,7 +54,7 @@ pub(super) enum Stop {
     Fragment,
     /// The first fragment of the datagram has not passed yet.
     FirstFragmentMissing,
-    /// More fragments of the datagram may follow in this burst.
+    /// More fragments of the datagram, or segments of the stream, may follow in this burst.
     BurstNotOver,
     /// The result of a burst rests on an assumed absence, or on settings that may be outdated.
     Unchecked,
@@ -130,6 +130,7 @@ pub(super) fn walk<C: Stages>(
                 match read(key, Purpose { stage, keeps_alive }, &mut entry) {
                     Ok((found, until)) => {
                         valid_until = valid_until.min(until);
+                        deferral.count_read();
                         if found {
                             deferral.show(packet, key, &mut entry, true);
                         }

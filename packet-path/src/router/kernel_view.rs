@@ -3,7 +3,7 @@
 use super::layout::Layout;
 use super::neighbours::{ChangedNeighbours, Lookup, Station};
 use super::{MacAddress, Router};
-use crate::frame::{FramePool, Mark, Wire};
+use crate::frame::{FRAME_BYTES, FramePool, Mark, Wire};
 use crate::packet::ends::Ends;
 use crate::router::Vrf;
 use nearstate_placement::Side;
@@ -42,6 +42,15 @@ pub(crate) struct Hop {
     pub(crate) mac: MacAddress,
     pub(crate) wire: Wire,
     pub(crate) mtu: usize,
+}
+
+impl Hop {
+    /// Returns the next hop in a simulated node without a router. Each side has one.
+    pub(crate) fn without_router(passage: Passage) -> Self {
+        let side = passage.side.opposite();
+        let neighbour = Neighbour::of_node(Station::new(side, Address::v4([0; 4])));
+        Self { neighbour, mac: MacAddress::BROADCAST, wire: side.into(), mtu: FRAME_BYTES }
+    }
 }
 
 impl Router {

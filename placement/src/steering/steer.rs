@@ -12,6 +12,7 @@
 use crate::steering::flow::{FlowKey, FlowTuple, Side};
 use crate::steering::service_map::{Balanced, ServiceMap};
 use crate::steering::static_map::StaticMap;
+use nearstate_store::pools::spec::FIRST_PORT;
 use nearstate_store::{Address, Endpoint, PoolId, PoolSpec, SlotId, TenantId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -142,6 +143,13 @@ impl Steering {
     pub fn port_like(&self, own: u16, number: u16) -> u16 {
         let slots = self.slots.min(SLOTS_OF_REMOTE) as u16;
         (number & !1).wrapping_mul(slots) | own & (slots - 1) << 1 | number & 1
+    }
+
+    /// Returns how many ports of [`Steering::port_like`] a NAT may take.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ports_of_slot(&self) -> u32 {
+        (u32::from(u16::MAX - FIRST_PORT) + 1) / self.slots.min(SLOTS_OF_REMOTE)
     }
 
     /// The endpoints of [`Steering::with_service_map`].

@@ -113,11 +113,15 @@ impl Connection {
         let receiver = self.sender.opposite();
         let length = self.text.len() as u32;
         let delivered = self.delivered().len() as u32;
+        let ends_with_data = !self.forges && self.talk % 5 < 2;
         // Both numbers count from the first byte, so a SYN is at -1.
         let (side, flags, offset, acked) = match purpose {
             Purpose::Syn => (Inside, SYN, u32::MAX, 0),
             Purpose::SynAck => (Outside, SYN | ACK, u32::MAX, 0),
             Purpose::Established => (Inside, ACK, 0, 0),
+            Purpose::Data(at) if ends_with_data && at + payload.len() == self.text.len() => {
+                (self.sender, FIN | ACK, at as u32, 0)
+            }
             Purpose::Data(offset) => (self.sender, ACK, offset as u32, 0),
             Purpose::Ack => (receiver, ACK, 0, delivered),
             Purpose::SenderFin => (self.sender, FIN | ACK, length, 0),

@@ -15,6 +15,8 @@ use std::time::Duration;
 const NAMED_MAX: usize = 5;
 const FULLEST: &str =
     "fullest: use of the fullest slot; at 100 % its hosts get no new port block\n";
+const BUSIEST: &str = "fullest: without blocks, the ports in use at the busiest server; near 100 % \
+                       new flows to it fail\n";
 
 /// The options of `nearstate nat pools`.
 #[derive(Debug, Args)]
@@ -28,6 +30,7 @@ const FULLEST: &str =
   resting               returned ports that wait before another host gets them
   blocks/s, full in     growth during --interval, and time until no block is free at this growth
 A subscriber that has a block can still open flows with its ports when the pool is full.
+A NAT for servers uses no blocks. There `fullest` is the share of the ports to the busiest server.
 After the table, a line names addresses that the NAT is to lose, with the mappings that they still
 have. Their blocks do not count.
 Exit code 1 if the owner of a shard does not answer."
@@ -63,6 +66,9 @@ fn text(report: &PoolsReport) -> String {
     let mut text = match (pools.is_empty(), no_answer.is_empty()) {
         (true, true) => "this cluster has no pool, because its chain has no nat\n".to_owned(),
         (true, false) => "the use of the pools cannot be read\n".to_owned(),
+        (false, _) if pools.iter().any(maps_connections) => {
+            table(pools).render(screen_width()) + BUSIEST
+        }
         (false, _) => table(pools).render(screen_width()) + FULLEST,
     };
     for pool in pools.iter().filter(|pool| pool.subscribers_short > 0) {
@@ -83,6 +89,11 @@ fn text(report: &PoolsReport) -> String {
         text += &format!("port forwards that wait until a host frees {waiting}\n");
     }
     text + &addresses_wait(&report.addresses_wait_for)
+}
+
+/// Whether a NAT uses ports without their blocks, as one for servers does.
+const fn maps_connections(pool: &PoolUse) -> bool {
+    pool.total.blocks_held == 0 && pool.fullest_slot.blocks_held > 0
 }
 
 fn table(pools: &[PoolUse]) -> TextTable {

@@ -52,9 +52,9 @@ pub(crate) async fn with_connections(
         return Some((usage, closing));
     }
     let reader = node.tables.get(shard)?.reader.clone();
-    let id = tenant.chain.chain().tenant();
+    let chain = tenant.chain.clone();
     let counted = world::compute(async move {
-        unpooled_mappings::add_connections(&reader, id, HOLDERS_MAX, &mut usage, &mut closing);
+        unpooled_mappings::add_connections(&reader, &chain, HOLDERS_MAX, &mut usage, &mut closing);
         (usage, closing)
     });
     counted.await.ok()

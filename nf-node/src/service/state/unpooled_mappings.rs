@@ -4,11 +4,12 @@
 
 use crate::functions::nat::mapping::Mapping;
 use crate::nf::state_key::{self, KeyKind};
+use crate::pipe::SteeredChain;
 use core::net::{Ipv4Addr, SocketAddrV4};
 use nearstate_placement::steering::ip_protocol::has_ports;
 use nearstate_store::flow::pool_use::{HolderUse, PoolUsage, most};
 use nearstate_store::pools::port_class;
-use nearstate_store::{ScannedEntry, TableReader, TableScan, TenantId};
+use nearstate_store::{ScannedEntry, SlotId, TableReader, TableScan, TenantId};
 use std::collections::BTreeMap;
 
 /// Cells of one piece of a scan.
@@ -22,6 +23,7 @@ pub(crate) struct Unpooled {
     pub(crate) external: SocketAddrV4,
     /// Leads to the inside endpoint.
     mapping: Mapping,
+    slot: SlotId,
 }
 
 impl Unpooled {
@@ -36,6 +38,7 @@ impl Unpooled {
             class: port_class(key.protocol()),
             external: SocketAddrV4::new(external.ipv4()?, external.port),
             mapping: Mapping::decode(&entry.value),
+            slot: entry.slot,
         })
     }
 }
@@ -53,21 +56,30 @@ pub(crate) fn all(reader: &TableReader) -> impl Iterator<Item = Unpooled> {
     pieces.flatten().filter_map(Unpooled::of)
 }
 
-/// Adds the connections of a tenant to the use of its ports, and to its `closing` addresses.
+/// Adds the connections of a tenant to the use of its ports, and to its `closing` addresses. The
+/// fullest slot is the one with most ports of one address at one remote endpoint.
 pub(crate) fn add_connections(
     reader: &TableReader,
-    tenant: TenantId,
+    chain: &SteeredChain,
     holders_max: usize,
     usage: &mut PoolUsage,
     closing: &mut BTreeMap<Ipv4Addr, u64>,
 ) {
+    let tenant = chain.chain().tenant();
+    let ports_of_slot = chain.steering().ports_of_slot();
     let mut holders = BTreeMap::new();
-    for Unpooled { class, external, mapping, .. } in all(reader).filter(|it| it.tenant == tenant) {
-        let Mapping { to, pool, .. } = mapping;
+    let mut ports = BTreeMap::<_, u32>::new();
+    for Unpooled { class, external, mapping, slot, .. } in
+        all(reader).filter(|it| it.tenant == tenant)
+    {
+        let Mapping { to, pool, remote, .. } = mapping;
         closing.entry(*external.ip()).and_modify(|count| *count += 1);
         let used = usage.pools.iter_mut().find(|it| it.pool == pool);
         let Some((used, class)) = used.zip(class) else { continue };
         used.live[usize::from(class)] += 1;
+        let taken = ports.entry((slot, class, *external.ip(), remote)).or_default();
+        *taken += 1;
+        used.fullest = (used.fullest.0.max(*taken).min(ports_of_slot), ports_of_slot);
         let holder = to.address.octets();
         holders
             .entry(holder)

@@ -78,6 +78,16 @@ impl<'a> Call<'a> {
         Halt(Cause::Read)
     }
 
+    /// Lets the later packets of the flow in this burst queue up, if there are any. The next pass
+    /// finds them in [`Call::waiting`].
+    pub(crate) fn gather(&mut self) -> Result<(), Halt> {
+        if !self.input.surroundings.is_followed(&self.packet.parsed.tuple) {
+            return Ok(());
+        }
+        self.output.reader.gather();
+        Err(self.wait())
+    }
+
     /// Returns the data of the segments behind the frame: see [`Call::tail`].
     #[must_use]
     pub fn tail_payload(&self) -> &'a [u8] {

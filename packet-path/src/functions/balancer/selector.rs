@@ -211,6 +211,10 @@ impl Request<'_> {
         let number = self.free_backend(call)?;
         let backend = self.table.backends[number].endpoint;
         if old.is_some_and(|old| Choice::decode(&old.value).to == backend) {
+            if self.segment == Some(Segment::Syn) {
+                // The next segment may get a reset, because the backend is down.
+                call.keep_from_cache();
+            }
             return call.inner();
         }
         let method = self.policy.method;

@@ -6,7 +6,7 @@ use crate::functions::balancer::load_balancer::Choice;
 use crate::functions::entry_rules::without_counts;
 use crate::functions::firewall::tcp_state::TcpState;
 use crate::functions::firewall::{self, Flow, FlowState};
-use crate::functions::nat::mapping::{Grant, Mapping, Remote};
+use crate::functions::nat::mapping::{Grant, Mapping, Remote, is_apart};
 use crate::functions::nat::mapping_life::Life;
 use crate::nf::Changes;
 use crate::nf::Packet;
@@ -89,7 +89,7 @@ impl Layout {
     fn has_room(self, value: &Value) -> bool {
         match self {
             Self::Firewall => firewall::windows(value)[3] == 0,
-            Self::Mapping(_) => Grant::of(value).is_none(),
+            Self::Mapping(_) => Grant::of(value).is_none() && !is_apart(value),
             Self::Choice(_) => true,
         }
     }

@@ -15,7 +15,7 @@
 
 use crate::extension::registry::{self, TALLIED_KINDS};
 use crate::functions::balancer::load_balancer::Choice;
-use crate::functions::nat::mapping::{Ends, Mapping};
+use crate::functions::nat::mapping::{Ends, Mapping, is_apart};
 use crate::nf::state_key::{self, KeyKind};
 use crate::nf::timeouts::Timeouts;
 use nearstate_store::flow::upkeep::{Ending, EntryRules, PoolPort};
@@ -67,6 +67,9 @@ impl EntryRules for FunctionRules {
         let protocol = key.protocol();
         let (a, b) = key.ends();
         match KeyKind::of(key) {
+            Some(KeyKind::NatOut | KeyKind::NatIn) if is_apart(&entry.value) => {
+                ending.writes.push(Write::Delete(*key));
+            }
             Some(KeyKind::NatOut) => {
                 let Mapping { to, pool, .. } = Mapping::decode(&entry.value);
                 let ends = Ends { tenant, protocol, inside: a, external: to, remote: b };
@@ -106,7 +109,7 @@ impl EntryRules for FunctionRules {
         look: &dyn Fn(&Key) -> Option<Entry>,
         ending: &mut Ending,
     ) {
-        if KeyKind::of(key) != Some(KeyKind::NatIn) {
+        if KeyKind::of(key) != Some(KeyKind::NatIn) || is_apart(&entry.value) {
             return self.end(key, entry, ending);
         }
         let tenant = key.tenant();

@@ -5,7 +5,7 @@
 
 use super::Expectations;
 use crate::extension::{Call, Halt, PacketFunction};
-use crate::functions::nat::mapping::{Ends, Mapping};
+use crate::functions::nat::mapping::{Ends, Mapping, is_apart};
 use crate::functions::nat::mapping_life::Life;
 use crate::functions::nat::nat44::Nat44;
 use crate::nf::state_key::{self, with_remote};
@@ -13,7 +13,7 @@ use crate::packet::headers::tcp;
 use crate::verdict::DropReason;
 use core::net::Ipv4Addr;
 use nearstate_placement::{FlowTuple, Side};
-use nearstate_store::{Condition, Endpoint};
+use nearstate_store::{Condition, Endpoint, Write};
 
 /// The remote port in the mapping of a listener.
 const ANY_PORT: u16 = 0;
@@ -49,6 +49,8 @@ impl MappingGate {
         for &port in ports {
             let earlier =
                 call.peek(call.slot(), &with_remote(holder, Endpoint { port, ..remote }))?;
+            // The new mapping would not lie in the slot of an adopted flow's host.
+            let earlier = earlier.filter(|it| !is_apart(&it.value));
             let Some(inside) = earlier.map(|it| Mapping::decode(&it.value).to) else { continue };
             if self.expectations.take_for(call, inside)? {
                 return Err(self.map(call, Ends { tenant, protocol, inside, external, remote })?);
@@ -67,7 +69,10 @@ impl MappingGate {
             Some(old) => {
                 let Mapping { to, pool, .. } = Mapping::decode(&old.value);
                 changes.conditions.push(Condition::Version(ends.out(), old.version));
-                Ends { external: to, ..ends }.delete(pool, &mut changes.writes);
+                match is_apart(&old.value) {
+                    true => changes.writes.push(Write::Delete(ends.out())),
+                    false => Ends { external: to, ..ends }.delete(pool, &mut changes.writes),
+                }
             }
         }))
     }

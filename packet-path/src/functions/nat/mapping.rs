@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! byte  0                 16         18     19     20         24        28         30
-//!       address           port       pool   life   lifetime   remote    its port   requested
+//!       address           port       pool   life   lifetime   remote    its port   flags
 //!       16, IPv4-mapped   2, network 1      1      4, s       4, IPv4   2, network 1, then zero 1
 //!
 //! byte  32      44         48
@@ -49,7 +49,7 @@ pub struct Mapping {
 }
 
 /// An IPv4 endpoint in the form of a mapping's value: the six bytes of its address and port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Remote(u64);
 
 impl Remote {
@@ -122,6 +122,22 @@ pub struct Grant {
 /// Set in the word of the remote end if the mapping has or had a grant. Release 0.1.0 does not set
 /// it.
 const ASKED_FOR: u64 = 1 << 48;
+
+/// Set there if the other entry lies in another slot (`nat44::adopted`).
+const APART: u64 = 1 << 49;
+
+/// Whether a transaction can change only this one of a mapping's entries.
+#[doc(hidden)]
+#[must_use]
+#[inline]
+pub const fn is_apart(value: &Value) -> bool {
+    value.0[3] & APART != 0
+}
+
+pub(crate) const fn set_apart(mut value: Value) -> Value {
+    value.0[3] |= APART;
+    value
+}
 
 impl Grant {
     /// Whether a mapping's value contains a grant that has not ended.

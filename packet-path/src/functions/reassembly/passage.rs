@@ -4,7 +4,7 @@
 //! `a_signature_is_found_at_every_split_across_nodes_and_kills`.
 
 use super::cache::Cache;
-use super::connection::{BOTH, Connection, Phase};
+use super::connection::{BOTH, Connection, Phase, Summary};
 use super::intake::{Events, Fault, Intake, Stop};
 use super::memo::{Memo, Step};
 use super::reader::{Ruling, StreamReader};
@@ -35,9 +35,15 @@ pub(super) struct Arrived<'a> {
 }
 
 impl Arrived<'_> {
-    /// Whether it may add bytes to the cache, or begin another connection.
-    const fn writes(&self) -> bool {
-        self.head.is_tcp() && (!self.head.payload.is_empty() || self.head.has(SYN | FIN))
+    /// Whether it may add bytes to the cache, or begin another connection. The end of a handshake
+    /// needs a commit anyway, so it takes the bytes behind it along.
+    fn writes(&self, stored: Option<Summary>) -> bool {
+        let head = &self.head;
+        let is_first = |it: Summary| !it.has_spoken[it.direction_of(&head.tuple) as usize];
+        head.is_tcp()
+            && (!head.payload.is_empty()
+                || head.has(SYN | FIN)
+                || !head.has(RST) && stored.is_some_and(is_first))
     }
 }
 
@@ -48,6 +54,8 @@ pub(super) struct Passage<'a, 'c, R: StreamReader> {
     intake: Intake<'a, R>,
     found: Found,
     arrived: Arrived<'a>,
+    /// See [`Arrived::writes`].
+    writes: bool,
 }
 
 impl<R: StreamReader> Reassembler<R> {
@@ -66,21 +74,26 @@ impl<R: StreamReader> Reassembler<R> {
         let Arrived { head, slot, .. } = arrived;
         let key = self.key(call, &head.tuple);
         let mut found = Found { slot, key, entry: call.read(slot, &key)? };
-        let is_released = found.head().is_some_and(|it| it.summary.phase == Phase::Released);
+        let stored = found.head().map(|it| it.summary);
+        let is_released = stored.is_some_and(|it| it.phase == Phase::Released);
         if is_released && !head.has(SYN | FIN | RST) {
             return Ok(Ruling::Pass);
         }
         call.keep_from_cache();
-        if arrived.writes() && call.is_being_changed(&key) {
+        let writes = arrived.writes(stored);
+        if writes && !head.has(SYN | FIN) {
+            call.gather()?;
+        }
+        if writes && call.is_being_changed(&key) {
             return Err(call.wait());
         }
         let line = cache.find(&key);
         found.entry = cache.update(line, found.entry);
         let mut intake = self.intake(memory, cache.view(line));
-        if arrived.writes() {
+        if writes {
             intake.view.begin_draft();
         }
-        Passage { function: self, call, intake, found, arrived }.run()
+        Passage { function: self, call, intake, found, arrived, writes }.run()
     }
 
     /// Returns the ruling of an earlier pass, if its commit has succeeded or has no chance.
@@ -133,7 +146,7 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
     fn run(mut self) -> Result<Ruling, Halt> {
         let head = self.arrived.head;
         let summary = self.found.head().map(|it| it.summary);
-        let sent = summary.filter(|_| self.arrived.writes()).map(|it| it.direction_of(&head.tuple));
+        let sent = summary.filter(|_| self.writes).map(|it| it.direction_of(&head.tuple));
         let stored = self.found.open(self.call, &mut self.intake.view, sent)?;
         let is_new = stored.is_none();
         let old = stored.unwrap_or_else(|| Connection::begun_by(&head));
@@ -166,10 +179,10 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
         let slack_bytes = self.function.settings.direction_bytes / SLACK_ONE_OF;
         let must_commit = is_new || new.must_replace(&old, slack_bytes);
         self.intake.view.line().acked = new.record.halves.each_ref().map(|half| half.acked);
-        if !must_commit {
+        if !must_commit || head.has(FIN) && AnyMutant::FinLeavesUncommitted.is_present() {
             return self.decide(ruling);
         }
-        if self.arrived.writes() {
+        if self.writes {
             self.add_waiting_packets(&mut new);
         } else if ruling == Ruling::Pass
             && self.call.is_being_changed(&self.found.key)
@@ -306,7 +319,7 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
     ) -> Halt {
         let function = self.function;
         let tuple = self.arrived.head.tuple;
-        if !self.arrived.writes() {
+        if !self.writes {
             if self.call.is_being_changed(&self.found.key) {
                 return self.call.wait();
             }

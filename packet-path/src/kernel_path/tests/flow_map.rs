@@ -40,6 +40,7 @@ fn a_line_is_read_as_it_was_written() {
         let both = to.ipv4().map(|_| Change::Both { source: to, destination: source });
         let changes = [None, Some(Change::Source(to)), Some(Change::Destination(to)), both];
         let line = Line {
+            is_young: false,
             flow: Flow::of_tuple(Wire(random() as u16), &tuple),
             side: [Side::Inside, Side::Outside][number % 5 % 2],
             change: changes[number / 8 % 4],

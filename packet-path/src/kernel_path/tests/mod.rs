@@ -15,3 +15,4 @@ pub(crate) mod node;
 pub(crate) mod talk;
 mod tenants;
 mod writer_rig;
+mod young_lines;

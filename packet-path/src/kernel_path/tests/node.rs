@@ -244,6 +244,10 @@ impl Links {
 }
 
 impl Output for Links {
+    fn router(&self) -> Option<&Router> {
+        Some(&self.router)
+    }
+
     fn clock(&mut self) -> Time {
         self.now
     }

@@ -4,6 +4,7 @@
 //!    count as established, and have the long lifetime. This pipe is their *opener*.
 //! 2. Functions see a tagged entry with the steps that the pipe knows, and with that of the packet.
 //!    So they request no change. The pipe notes the step in a record, and the packet leaves.
+//!    With a kernel path, its program does that for most segments (`handshakes`).
 //! 3. A little later the pipe *settles* the record: one transaction, for which no packet waits,
 //!    stores all its steps. An opener that has seen no acknowledgement gives the short lifetime.
 //!
@@ -12,16 +13,20 @@
 //! each new SYN commits a new tag. So a lost record only makes a lifetime longer. Test:
 //! `no_order_of_nodes_pauses_and_kills_shortens_an_open_connection`.
 
+mod handshakes;
 mod records;
 mod settling;
 #[cfg(test)]
 mod tests;
+
+pub(super) use handshakes::Leaving;
 
 use crate::chain::Chain;
 use crate::counters::{Counters, ExtraEvent};
 use crate::functions::connection_tag::{
     ConnectionId, Layout, Lifetimes, Sender, Steps, Tag, TagPhase, TaggedEntry, sequence_number,
 };
+use crate::kernel_path::Memory;
 use crate::nf::timeouts::Timeouts;
 use crate::nf::{Changes, Packet};
 use crate::packet::headers::tcp::Segment;
@@ -30,9 +35,11 @@ use crate::pipe::port_dice::PortDice;
 use crate::pipe::{Pipe, PipeSettings, Stages, SteeredChain};
 use crate::state_access::StateAccess;
 use arrayvec::ArrayVec;
+use handshakes::{YoungRead, YoungReads};
 use nearstate_store::mutant::AnyMutant;
 use nearstate_store::{Condition, Entry, Key, SlotId, Time, Version, Write};
 use records::{Record, Records, Role};
+use std::sync::Arc;
 
 /// Records of a pipe for each of its parking places. A connection needs one for each function.
 const RECORDS_PER_PLACE: usize = 8;
@@ -45,7 +52,13 @@ pub(super) struct Deferral {
     records: Records,
     /// The entries to which the packet of the current pass adds something.
     touched: ArrayVec<Touched, ENTRIES_MAX>,
+    /// The young entries of the current pass, and the number of all that its decision depends on.
+    young: YoungReads,
+    reads: u8,
     nonces: PortDice,
+    pub(super) kernel: Option<Arc<Memory>>,
+    /// When this pipe, with a kernel path, has last worked for a SYN or its answer.
+    pub(super) last_handshake: Option<Time>,
 }
 
 /// An entry with the tag that it must get if the packet leaves.
@@ -63,6 +76,7 @@ pub(super) struct DeferralPass<'a> {
     deferral: &'a mut Deferral,
     chain: Option<&'a SteeredChain>,
     counters: &'a Counters,
+    reads: u8,
 }
 
 impl Deferral {
@@ -70,6 +84,10 @@ impl Deferral {
         Self {
             records: Records::new(settings.parked_max * RECORDS_PER_PLACE),
             touched: ArrayVec::new(),
+            young: YoungReads::new(),
+            reads: 0,
+            kernel: None,
+            last_handshake: None,
             nonces: PortDice::new(!settings.seed, settings.client),
         }
     }
@@ -87,7 +105,8 @@ impl Deferral {
         counters: &'a Counters,
     ) -> DeferralPass<'a> {
         self.touched.clear();
-        DeferralPass { deferral: self, chain, counters }
+        self.young.clear();
+        DeferralPass { deferral: self, chain, counters, reads: 0 }
     }
 
     #[inline(never)]
@@ -110,14 +129,25 @@ impl Deferral {
             // A function may write the phase that it sees for such a packet.
             let needs_truth = is_other_syn || segment == Segment::Reset || sender.is_none();
             tagged.tag = if needs_truth {
+                record.end_lines(self.kernel.as_deref());
                 record.conclude(tagged.tag)
             } else {
+                record.follow_lines(self.kernel.as_deref());
                 tagged.tag.with(record.steps)
             };
             role = record.role;
         }
         let known = tagged.tag;
         let sender = sender.filter(|_| is_used);
+        if let (Segment::Syn, Some(sender @ Sender::Initiator), Role::Opener)
+        | (Segment::SynAck, Some(sender @ Sender::Responder), _) = (segment, sender, role)
+            && self.kernel.is_some()
+            && known.is_young
+            && chain.is_some_and(|it| it.chain().defers_steps())
+        {
+            // With more entries than a line has room for, the number of reads differs.
+            let _ = self.young.try_push(YoungRead::of(packet, sender, &tagged, entry));
+        }
         tagged.tag = known.with(sender.map_or(Steps::NONE, |sender| steps_of(sender, segment)));
         tagged.layout.set(&mut entry.value, tagged.tag);
         // A client may begin its next connection with the same sequence number.
@@ -184,9 +214,22 @@ impl DeferralPass<'_> {
         }
     }
 
+    /// Counts a read that the packet's decision depends on.
+    #[inline(always)]
+    pub(super) const fn count_read(&mut self) {
+        self.reads = self.reads.wrapping_add(1);
+    }
+
+    /// Says that a function must see the next packets of the flow too.
+    #[inline(always)]
+    pub(super) fn keep_from_kernel(&mut self) {
+        self.deferral.young.clear();
+    }
+
     /// Defers the steps of a packet that may leave. Returns `false` if it must first commit them.
     #[inline(always)]
     pub(super) fn lets_leave(&mut self, now: Time, changes: &mut Changes) -> bool {
+        self.deferral.reads = self.reads;
         self.deferral.touched.is_empty() || {
             self.deferral.defer_or_request(self.chain, self.counters, now, changes);
             changes.is_empty()
@@ -226,6 +269,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let arrived = &self.parking.get(place).arrived;
         let chain = self.tenants.of(&arrived.frame).chain.steered().map(SteeredChain::chain);
         let Some(chain) = chain.filter(|chain| chain.defers_steps()) else { return };
+        self.deferral.last_handshake = self.kernel.is_some().then_some(now);
         let Deferral { records, nonces, .. } = &mut self.deferral;
         let sequence = sequence_number(arrived.frame.as_slice(), arrived.parsed.transport_at);
         let id = ConnectionId::new(sequence, nonces.roll());

@@ -4,7 +4,9 @@
 //! of the oldest record ends such a list, so a removal need not touch the index.
 
 use super::Touched;
-use crate::functions::connection_tag::{ConnectionId, Steps, Tag};
+use crate::functions::connection_tag::{ConnectionId, Sender, Steps, Tag};
+use crate::kernel_path::{Forwarded, Memory, YoungLine};
+use crate::packet::headers::tcp::Segment;
 use crate::pipe::COMMIT_GIVE_UP_NS;
 use crate::state_access::Token;
 use nearstate_store::mutant::AnyMutant;
@@ -52,6 +54,8 @@ pub(super) struct Record {
     /// The opener's SYN. While it is parked, its entry may be still to come.
     pub(super) syn: Option<Token>,
     pub(super) state: State,
+    /// By [`Sender`]: the line of the kernel path that notes further steps.
+    pub(super) lines: [Option<YoungLine>; 2],
     attempts: u8,
     /// When the next attempt begins, or when the present one has failed.
     deadline: Time,
@@ -68,6 +72,7 @@ impl Record {
             role: Role::Other,
             syn: None,
             state: State::Queued,
+            lines: [None; 2],
             attempts: 0,
             deadline: Time(0),
             previous: 0,
@@ -83,8 +88,31 @@ impl Record {
         Self { role: Role::Opener, syn: Some(syn), ..self }
     }
 
+    /// Adds the steps that the kernel path has noted so far.
+    pub(super) fn follow_lines(&mut self, kernel: Option<&Memory>) {
+        for (sender, line) in [Sender::Initiator, Sender::Responder].into_iter().zip(self.lines) {
+            let segment = match line.zip(kernel).map(|(line, kernel)| line.forwarded(kernel)) {
+                None | Some(Forwarded::Nothing) => continue,
+                Some(Forwarded::Segments) => Segment::Other,
+                Some(Forwarded::Fin) => Segment::Fin,
+            };
+            self.steps = self.steps | Steps::of(sender, segment);
+        }
+    }
+
+    /// Takes the last steps from the kernel path. Further ones come to the pipe.
+    pub(super) fn end_lines(&mut self, kernel: Option<&Memory>) {
+        if let Some(kernel) = kernel.filter(|_| !AnyMutant::YoungLineOutlastsSettling.is_present())
+        {
+            self.lines.iter().flatten().for_each(|line| line.end(kernel));
+        }
+        self.follow_lines(kernel);
+        self.lines = [None; 2];
+    }
+
     /// Returns a stored tag with all that this pipe knows. The caller may write the result.
     pub(super) fn conclude(&mut self, stored: Tag) -> Tag {
+        debug_assert!(self.lines == [None; 2], "the kernel path notes no more steps");
         if self.role == Role::Opener && !AnyMutant::OpenerDefersAfterSettling.is_present() {
             self.role = Role::FormerOpener;
         }

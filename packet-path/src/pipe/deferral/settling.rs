@@ -32,9 +32,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     }
 
     fn read_for_record(&mut self, now: Time, number: u64) {
-        let Some(&mut Record { key, slot, syn, .. }) = self.deferral.records.get(number) else {
-            return;
-        };
+        let Some(record) = self.deferral.records.get(number) else { return };
+        record.end_lines(self.deferral.kernel.as_deref());
+        let Record { key, slot, syn, .. } = *record;
         if syn.is_some_and(|syn| self.parking.find(syn).is_some()) {
             return self.settle_later(now, number);
         }

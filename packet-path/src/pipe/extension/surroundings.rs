@@ -6,9 +6,11 @@ use crate::extension::locals::{Surroundings, Waiting};
 use crate::frame::Frame;
 use crate::outbox::Outbox;
 use crate::pipe::Output;
+use crate::pipe::burst::Lane;
 use crate::pipe::flow_order::FlowOrder;
 use crate::pipe::fragments::Work;
 use crate::pipe::parking::{Arrived, Parking, Phase};
+use nearstate_placement::FlowTuple;
 use nearstate_store::Key;
 
 /// The part of an [`Output`] that has the tails.
@@ -28,6 +30,8 @@ pub(super) struct Around<'a> {
     pub(super) frame: &'a Frame,
     /// The packet's place, if it is parked.
     pub(super) place: Option<u32>,
+    /// The rest of its burst. Packets with a cache entry are not parsed, and have old tuples.
+    pub(super) later: &'a [Lane],
     pub(super) parking: &'a Parking,
     pub(super) flow_order: &'a FlowOrder,
     pub(super) tails: &'a dyn TailSource,
@@ -75,6 +79,10 @@ impl Surroundings for Around<'_> {
             tail_payload: self.tails.payload_behind(frame),
             place,
         })
+    }
+
+    fn is_followed(&self, tuple: &FlowTuple) -> bool {
+        self.later.iter().any(|lane| lane.parsed.tuple == *tuple)
     }
 
     fn is_being_changed(&self, key: &Key) -> bool {

@@ -22,6 +22,7 @@ use crate::pipe::{Output, Pipe, STAGES_MAX, Stages, SteeredChain};
 use crate::state_access::{StateAccess, Token};
 use crate::tail::TailSize;
 use crate::verdict::Verdict;
+use core::ops::Range;
 use nearstate_placement::FlowTuple;
 use nearstate_store::large::LargeRequest;
 use nearstate_store::{Entry, EntryRules, Key, KeyHash, SlotId, Tally, Time};
@@ -128,6 +129,10 @@ impl<S: StateAccess> Reader for Walker<'_, S> {
         self.local_memory.as_deref_mut()
     }
 
+    fn gather(&mut self) {
+        self.reads.stop = Stop::BurstNotOver;
+    }
+
     fn load(&mut self, request: &LargeRequest) {
         if self.access.load_large(self.now, self.token, request).is_ok() {
             self.reads.stop = Stop::ReadPending(request.key());
@@ -140,6 +145,7 @@ impl<S: StateAccess> Reader for Walker<'_, S> {
         let (found, until) = asked.map_err(|stop| self.reads.stop = stop).ok()?;
         self.reads.valid_until = self.reads.valid_until.min(until);
         if wanted.binds {
+            self.deferral.count_read();
             if found {
                 self.counted.note(purpose);
             }
@@ -179,6 +185,9 @@ impl PassParts<'_> {
         let output = PassOutput { reader: &mut walker, changes, pass, memory };
         let verdict = program.run(input, packet, output);
         pass.tallied_kinds = walker.reads.kinds;
+        if pass.avoids_cache || !pass.watches.is_empty() {
+            walker.deferral.keep_from_kernel();
+        }
         let decided =
             |verdict| Progress::Decided { verdict, valid_until: walker.reads.valid_until };
         let mut progress = match verdict {
@@ -200,12 +209,12 @@ impl PassParts<'_> {
 }
 
 impl<S: StateAccess, C: Stages> Pipe<S, C> {
-    /// Runs the packet of a lane through the chain.
+    /// Runs the packet of the first of the remaining lanes through the chain.
     #[inline(never)]
     pub(in crate::pipe) fn walk_extended_lane(
         &mut self,
         now: Time,
-        at: usize,
+        Range { start: at, end }: Range<usize>,
         frame: &Frame,
         tail: TailSize,
         tails: &dyn TailSource,
@@ -217,7 +226,7 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let position = Position::Lane(at);
         buffers.clear(position);
         buffers.pass(position).lasting.passed_cached = core::mem::take(&mut buffers.passed_cached);
-        let lane = &mut lanes.lanes[at];
+        let [lane, later @ ..] = &mut lanes.lanes[at..end] else { unreachable!("it has a lane") };
         if let Some(progress) = lane.without_chain() {
             return progress;
         }
@@ -235,7 +244,8 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let Extension { chain: steered, counts, memory, local_memory, .. } = &mut **extension;
         let PassBuffers { passes, writers, .. } = buffers;
         let parking = &self.parking;
-        let around = &Around { frame, place: None, parking, flow_order, tails, counters, writers };
+        let around =
+            &Around { frame, place: None, later, parking, flow_order, tails, counters, writers };
         let walker = Walker {
             access,
             counters,
@@ -349,8 +359,16 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let packet =
             Packet::new((frame.as_slice(), frame.side), parsed, chain.tenant(), translated);
         let tails = out;
-        let around =
-            &Around { frame, place: Some(place), parking, flow_order, tails, counters, writers };
+        let around = &Around {
+            frame,
+            place: Some(place),
+            later: &[],
+            parking,
+            flow_order,
+            tails,
+            counters,
+            writers,
+        };
         let pass = &mut passes[Position::Parked(place).index()];
         let progress =
             PassParts { chain, program, pass, memory, around }.walk(packet, changes, walker);

@@ -27,9 +27,9 @@ pub(super) struct Promise {
 /// The state of a pipe for joint transactions.
 #[derive(Debug)]
 pub(super) struct Gathering {
-    /// Whether a burst with fragments is being processed.
+    /// Whether a burst with fragments or waiting packets is being processed.
     pub(super) is_open: bool,
-    /// Places of the fragments that wait for the end of the burst.
+    /// Places of the packets that wait for the end of the burst.
     waiting: VecDeque<u32>,
     attempts: u64,
 }
@@ -44,17 +44,22 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     /// Lets a fragment claim its record until the end of the burst. Returns `false` if it has to
     /// continue now.
     pub(super) fn gathers(&mut self, place: u32, record: &Key) -> bool {
-        let gathering = &mut self.parked_fragments.gathering;
+        let gathering = &self.parked_fragments.gathering;
         let parked = self.parking.get_mut(place);
         if !gathering.is_open || parked.first_key.is_some() || self.flow_order.is_claimed(record) {
             return false;
         }
         parked.first_key = Some(*record);
-        gathering.waiting.push_back(place);
         true
     }
 
-    /// Continues with the fragments that have waited for the end of the burst.
+    /// Resumes a packet at the end of the burst.
+    pub(in crate::pipe) fn resume_after_burst(&mut self, place: u32) {
+        self.parked_fragments.gathering.is_open = true;
+        self.parked_fragments.gathering.waiting.push_back(place);
+    }
+
+    /// Continues with the packets that have waited for the end of the burst.
     #[inline(always)]
     pub(in crate::pipe) fn end_gathering(&mut self, now: Time, out: &mut impl Output) {
         if self.parked_fragments.gathering.is_open {

@@ -17,6 +17,7 @@ use crate::siphash::{HashKey, siphash};
 use core::net::Ipv4Addr;
 use nearstate_placement::steering::steer::steer_hash;
 use nearstate_placement::{FlowTuple, Side, Steering};
+use nearstate_store::mutant::AnyMutant;
 use nearstate_store::pools::spec::FIRST_PORT;
 use nearstate_store::{Condition, Endpoint, Key, Write};
 use std::sync::Arc;
@@ -120,7 +121,8 @@ impl Nat44 {
         let places = (tried..).step_by(PORTS_TRIED + 1).take(DRAWS_MAX);
         let numbers =
             places.map(|place| stride.wrapping_mul(place as u16).wrapping_add(dice as u16));
-        let mut ports = numbers.map(|number| steering.port_like(flow.source.port, number));
+        let own = flow.source.port ^ u16::from(AnyMutant::PortOfOtherSlot.is_present()) << 1;
+        let mut ports = numbers.map(|number| steering.port_like(own, number));
         let port = ports.find(|port| *port >= FIRST_PORT && !row.is_reserved(address, *port))?;
         Some(Endpoint::v4(address.octets(), port))
     }

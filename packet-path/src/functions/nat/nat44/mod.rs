@@ -38,6 +38,8 @@
 //! mapping ([`crate::functions::nat::pcp`]); the entries then contain that grant.
 
 pub(crate) mod address_pools;
+#[doc(hidden)]
+pub mod adopted;
 pub mod by_address;
 mod connections;
 mod hosts;
@@ -48,7 +50,7 @@ mod tests;
 mod uplinks;
 mod words;
 
-use crate::functions::nat::mapping::{ALL_REMOTES, Ends, Grant};
+use crate::functions::nat::mapping::{ALL_REMOTES, Ends, Grant, is_apart};
 pub use crate::functions::nat::mapping::{Mapping, Remote};
 use crate::functions::nat::mapping_life::{self, Life};
 use crate::nf::state_key;
@@ -398,6 +400,12 @@ impl<I: Inside> Nat<I> {
         };
         let remote = if self.maps_connections { remote } else { ALL_REMOTES };
         let ends = Ends { tenant: packet.tenant, protocol: 6, inside, external, remote };
+        if is_apart(&entry.value) {
+            let moved = Mapping { to: external, ..mapping };
+            changes.conditions.push(Condition::Version(ends.out(), entry.version));
+            changes.writes.push(adopted::put_apart(ends.out(), moved, self.ttl_s(6, moved.life)));
+            return;
+        }
         let key = if packet.side == Side::Inside { ends.out() } else { ends.back() };
         changes.conditions.push(Condition::Version(key, entry.version));
         let value_for = |to| Mapping { to, ..mapping }.encode();
@@ -504,6 +512,10 @@ impl<I: Inside> NetworkFunction for Nat<I> {
                     }
                     self.follow_inside(packet, entry, &mapping, changes);
                     self.inside.send_out(packet, mapping.to);
+                }
+                // The entry has come since `adopted` has looked for it.
+                Side::Outside if is_apart(&entry.value) && mapping.life == Life::Unused => {
+                    return Verdict::Drop(DropReason::NoMapping);
                 }
                 Side::Outside => {
                     self.follow_outside(packet, entry, &mapping, changes);

@@ -13,6 +13,7 @@ use nearstate_store::{PoolId, SlotId, TenantId, Version};
 use nearstate_store::{Take, Value};
 use proptest::prelude::*;
 
+mod adopted;
 mod by_address;
 mod connections;
 mod exceptions;

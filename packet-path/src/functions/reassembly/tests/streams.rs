@@ -63,6 +63,20 @@ fn the_packets_of_a_burst_share_commits_and_load_nothing() {
 }
 
 #[test]
+fn the_end_of_a_handshake_shares_its_commit_with_the_request() {
+    let mut talk = Talk::new("'reassembly'", "");
+    assert_eq!(talk.send(CLIENT, &talk.at(CLIENT, u32::MAX).flags(SYN).ack(0)), PASSES);
+    talk.ends[SERVER].reverse();
+    assert_eq!(talk.send(SERVER, &talk.at(SERVER, u32::MAX).flags(SYN | ACK)), PASSES);
+    let burst = [talk.at(CLIENT, 0), talk.at(CLIENT, 0).payload(b"request")];
+    let frames = burst.map(|segment| (0, SIDES[CLIENT], segment.build()));
+    assert!(talk.cluster.send_all(&frames).iter().all(|fate| name(fate) == PASSES));
+    assert_eq!(talk.cluster.pipe_counts().event(Event::Commits), 3);
+    talk.kill_all();
+    assert_eq!(talk.data(CLIENT, 0, "another"), "stream-conflict");
+}
+
+#[test]
 fn a_waiting_fin_and_its_acknowledgement_need_no_commit_of_their_own() {
     let mut talk = connected("");
     let commits = |talk: &Talk| talk.cluster.pipe_counts().event(Event::Commits);
@@ -72,7 +86,7 @@ fn a_waiting_fin_and_its_acknowledgement_need_no_commit_of_their_own() {
     let before = commits(&talk);
     assert!(talk.cluster.send_all(&frames).iter().all(|fate| name(fate) == PASSES));
     let after = commits(&talk);
-    assert!(after - before <= 2, "{} commits", after - before);
+    assert_eq!(after, before + 1);
     talk.acknowledge(SERVER, 3);
     assert_eq!(commits(&talk), after);
 

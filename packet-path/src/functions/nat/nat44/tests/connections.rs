@@ -10,20 +10,28 @@ use nearstate_placement::Side::{Inside, Outside};
 use nearstate_store::{Endpoint, TenantId};
 use std::collections::BTreeSet;
 
-const KEY: &str = "nat.mapping = 'address-and-port-dependent'";
-const HOST: Endpoint = Endpoint::v4([10, 0, 0, 5], 4000);
-const SERVER: Endpoint = Endpoint::v4([192, 0, 2, 1], 443);
+pub(super) const KEY: &str = "nat.mapping = 'address-and-port-dependent'";
+pub(super) const HOST: Endpoint = Endpoint::v4([10, 0, 0, 5], 4000);
+pub(super) const SERVER: Endpoint = Endpoint::v4([192, 0, 2, 1], 443);
 
-fn out(network: &mut Network, from: Endpoint, to: Endpoint) -> Result<Endpoint, &'static str> {
+pub(super) fn out(
+    network: &mut Network,
+    from: Endpoint,
+    to: Endpoint,
+) -> Result<Endpoint, &'static str> {
     network.flow(Inside, &PacketBuilder::udp(from, to)).map(|flow| flow.source)
 }
 
-fn back(network: &mut Network, from: Endpoint, to: Endpoint) -> Result<Endpoint, &'static str> {
+pub(super) fn back(
+    network: &mut Network,
+    from: Endpoint,
+    to: Endpoint,
+) -> Result<Endpoint, &'static str> {
     network.flow(Outside, &PacketBuilder::udp(from, to)).map(|flow| flow.destination)
 }
 
 /// Returns hosts with one port, which all need the external ports of one slot.
-fn host(number: u16) -> Endpoint {
+pub(super) fn host(number: u16) -> Endpoint {
     let [high, low] = number.to_be_bytes();
     Endpoint::v4([10, 1, high, low], 123)
 }
