@@ -2,6 +2,8 @@
 
 use crate::frame::{Frame, Mark};
 use crate::nf::Changes;
+use crate::packet::headers::tcp::Segment;
+use crate::packet::parsed::Transport;
 use crate::pipe::fragments::Work;
 use crate::pipe::parking::FlowCount;
 use crate::pipe::{Pipe, Stages};
@@ -60,11 +62,15 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
     }
 
     /// Whether the tenant may have the changes that the chain requests for a parked packet. They
-    /// are a new flow if they need an entry to be absent.
+    /// are a new flow if they need an entry to be absent, or if a SYN opens old entries again.
     #[inline(never)]
     pub(in crate::pipe) fn admits_changes(&mut self, now: Time, place: u32) -> bool {
         let parked = self.parking.get_mut(place);
-        let is_new = parked.arrived.work != Work::JoinRecord && needs_absence(&self.changes);
+        let transport = parked.arrived.parsed.transport;
+        let is_syn =
+            matches!(transport, Transport::Tcp { flags } if Segment::of(flags) == Segment::Syn);
+        let is_new =
+            parked.arrived.work != Work::JoinRecord && (is_syn || needs_absence(&self.changes));
         let counts = &self.tenants.of(&parked.arrived.frame).counts;
         parked.flow = match parked.flow {
             FlowCount::Counted => return true,

@@ -303,6 +303,12 @@ impl Nodes {
         }
     }
 
+    /// Returns the new flows in the usage of a tenant.
+    pub(super) fn flows_of(&self, tenant: u16) -> u64 {
+        let chains = self.pipes.iter().filter_map(|pipe| pipe.tenants.get(TenantId(tenant)));
+        chains.map(|chain| chain.counts.usage().flows).sum()
+    }
+
     pub(super) fn remove_tenant(&mut self, tenant: u16) {
         self.pipes.iter_mut().for_each(|pipe| pipe.remove_tenant(TenantId(tenant)));
         self.pipes.iter_mut().for_each(Pipe::sweep_tenants);

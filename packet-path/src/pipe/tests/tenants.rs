@@ -58,6 +58,25 @@ fn the_mutant_with_a_flow_cache_without_tenants_is_found() {
 }
 
 #[test]
+fn each_connection_on_the_same_ports_is_one_new_flow() {
+    use crate::packet::headers::tcp::flags::{ACK, FIN, SYN};
+    use Side::{Inside, Outside};
+    let ends = [Endpoint::v4([10, 0, 0, 1], 4000), Endpoint::v4([192, 0, 2, 1], 80)];
+    let opening = [(Inside, SYN), (Inside, SYN), (Outside, SYN | ACK), (Inside, ACK)];
+    let course = [&opening[..], &[(Inside, FIN | ACK), (Outside, FIN | ACK)]].concat();
+    for is_checked in [true, false] {
+        let mut nodes = Nodes::new(1, OPEN, 0, 64);
+        nodes.put_tenant(1, &format!("{OPEN}\nfirewall.check_handshake = {is_checked}"));
+        nodes.tenant = 1;
+        for (tag, (side, flags)) in (0..).zip(course.repeat(3)) {
+            let segment = PacketBuilder::tcp(ends[side as usize], ends[1 - side as usize]);
+            nodes.send(0, tag, side, &segment.flags(flags).build());
+        }
+        assert_eq!((nodes.ends.left.len(), nodes.flows_of(1)), (18, 3));
+    }
+}
+
+#[test]
 fn a_tenant_goes_while_its_packets_wait() {
     let mut nodes = Nodes::new(1, OPEN, 100, 64);
     nodes.put_tenant(1, EXTENDED);
