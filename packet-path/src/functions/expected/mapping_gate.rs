@@ -61,8 +61,9 @@ impl MappingGate {
 
     fn map(&self, call: &mut Call<'_>, ends: Ends) -> Result<Halt, Halt> {
         let old = call.peek(call.slot(), &ends.out())?;
-        // The listener's answer begins the connection of a closed mapping.
-        let life = if ends.protocol == tcp::PROTOCOL { Life::Closing } else { Life::Plain };
+        // If the end of the handshake waited for a commit, the last reply of a short transfer could
+        // overtake it. curl takes that for an error.
+        let life = if ends.protocol == tcp::PROTOCOL { Life::Established } else { Life::Plain };
         Ok(call.commit(call.slot(), |changes| match old {
             None => self.nat.map_connection(ends, life, changes),
             // The listener's last connection with this endpoint had another external port.

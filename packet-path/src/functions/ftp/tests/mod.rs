@@ -46,6 +46,22 @@ fn all_modes_pass_a_nat_with_each_filter_in_both_directions() {
     }
 }
 
+#[test]
+fn no_reply_can_overtake_the_handshake_of_an_active_transfer_behind_a_nat_for_servers() {
+    for (functions, more) in [("nat ftp", ""), (ALL, "firewall.check_handshake = false")] {
+        let mut session = client_inside(functions, &format!("{}\n{more}", FILTERINGS[3]));
+        let server = session.announce(Mode::Port, 2000);
+        let client = Host::new(Inside, end("10.0.0.1:2000"), server.own);
+        let cluster = &mut session.network.cluster;
+        let commits = [(server, SYN), (client, SYN | ACK), (server, ACK)].map(|(host, flags)| {
+            let fate = cluster.send(0, host.side, &host.packet().flags(flags).build());
+            assert!(matches!(fate, Fate::Left(..)), "{fate:?}");
+            cluster.pipe_counts().event(crate::Event::Commits)
+        });
+        assert_eq!(commits[1], commits[2], "{functions}");
+    }
+}
+
 const POOL: &str = "nat.pool = \
     [{ name = 'ftp', addresses = ['198.51.100.21'], match = ['out tcp port 21'] }]";
 
