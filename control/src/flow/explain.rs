@@ -19,7 +19,7 @@ use core::ops::RangeInclusive;
 use futures::future::join;
 use nearstate_nf_node::extension::reason_named;
 use nearstate_nf_node::nf::nat44::Mapping;
-use nearstate_nf_node::nf::state_key::KeyKind;
+use nearstate_nf_node::nf::state_key::{self, KeyKind};
 use nearstate_nf_node::service::live::{Filter, LIST_MAX};
 use nearstate_nf_node::verdict::DropReason;
 use nearstate_placement::limits::DROPS_MAX;
@@ -215,7 +215,9 @@ impl ClusterClient {
         let mut ports = None;
         if let Some(external) = external {
             found.read_more(&mut survey, flow.external_keys(external)).await;
-            ports = Some(self.port_block(&map, flow.one.ip(), external).await);
+            if found.held().iter().any(takes_from_block) {
+                ports = Some(self.port_block(&map, flow.one.ip(), external).await);
+            }
         }
         let packets = self.follow_flow(&mut survey, &direction, &mut found).await?;
         let left = packets.first().and_then(|packet| packet.leaves);
@@ -368,6 +370,11 @@ impl ClusterClient {
         let (kernel, ways) = join(kernel::lines(self, survey, side, &tuple), ways).await;
         Ok(Some(TracedPacket { packet, trace: lines, leaves, kernel, ways }))
     }
+}
+
+/// Whether an entry is a mapping with a port of a block. A NAT for servers has no blocks.
+fn takes_from_block(held: &HeldEntry) -> bool {
+    KeyKind::of(&held.key) == Some(KeyKind::NatOut) && state_key::remote_of(&held.key).is_none()
 }
 
 /// The external endpoint of the flow's NAT mapping, if the flow has a mapping.

@@ -15,8 +15,8 @@ use std::time::Duration;
 const NAMED_MAX: usize = 5;
 const FULLEST: &str =
     "fullest: use of the fullest slot; at 100 % its hosts get no new port block\n";
-const BUSIEST: &str = "fullest: without blocks, the ports in use at the busiest server; near 100 % \
-                       new flows to it fail\n";
+const BUSIEST: &str = "fullest: without blocks, one slot's ports at the busiest server; near \
+                       100 % some flows to it fail\n";
 
 /// The options of `nearstate nat pools`.
 #[derive(Debug, Args)]
@@ -30,7 +30,7 @@ const BUSIEST: &str = "fullest: without blocks, the ports in use at the busiest 
   resting               returned ports that wait before another host gets them
   blocks/s, full in     growth during --interval, and time until no block is free at this growth
 A subscriber that has a block can still open flows with its ports when the pool is full.
-A NAT for servers uses no blocks. There `fullest` is the share of the ports to the busiest server.
+A NAT for servers uses no blocks. There `fullest` is the use of one slot's ports at one server.
 After the table, a line names addresses that the NAT is to lose, with the mappings that they still
 have. Their blocks do not count.
 Exit code 1 if the owner of a shard does not answer."
