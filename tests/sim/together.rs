@@ -24,9 +24,13 @@ fn assert_passed<'a>(counts: &TalkCounts, names: impl IntoIterator<Item = &'a st
 /// Checks that talks of both tenants have passed each function and each part of the registry.
 fn assert_all_functions(Outcome { violations, coverage, .. }: &Outcome) {
     assert_eq!(violations, &[]);
-    // `ips` includes the reassembly, and nodes then report only `ips`.
+    // `ips` includes the reassembly, and nodes then report only `ips`. Only a NAT for servers has
+    // the part `adopted`.
     let names = definitions().map(|definition| definition.name);
-    assert_passed(&coverage.functions, names.filter(|name| *name != "reassembly"));
+    assert_passed(
+        &coverage.functions,
+        names.filter(|name| !["reassembly", "adopted"].contains(name)),
+    );
     assert_passed(&coverage.features, ["zones"]);
     assert!(coverage.features["uplinks"][0] > 0, "{coverage}");
 }
@@ -42,6 +46,7 @@ fn all_functions_together_keep_their_promises_for_two_tenants_under_faults() {
 fn a_tenant_gets_the_same_frames_drops_counters_and_reports_as_default() {
     let outcome = compare_tenants(4, &brief()).unwrap();
     assert_all_functions(&outcome);
+    assert_passed(&outcome.coverage.functions, ["adopted"]);
     let Coverage { routes, conversations, .. } = &outcome.coverage;
     assert_passed(routes, ["IPv4 out", "IPv6 out", "NAT64", "source NAT", "DMZ in"]);
     assert_passed(conversations, conversations.keys().map(String::as_str));

@@ -1,13 +1,13 @@
 //! Young lines: the kernel forwards a TCP connection from its third segment on, also its FINs.
 //!
 //! A pipe writes such a line before it sends a SYN or its answer. The program notes each segment in
-//! a word beside the line, and the pipe later takes these notes as deferred steps (`pipe::deferral`).
+//! a word beside the line, and the pipe takes these notes as deferred steps (`pipe::deferral`).
 //!
 //! No one clears that word. One half counts segments, and the other has the version of the last
 //! line with a FIN. So another line in the same place can only add a segment or hide a FIN, and
 //! both make a lifetime longer.
 //!
-//! **Invariant:** After [`YoungLine::end`], the notes show each segment that the line has forwarded.
+//! **Invariant:** After [`YoungLine::end`], the notes show each segment that has left by it.
 //! The program notes first, and then checks the version. Test:
 //! `an_acknowledgement_counts_in_the_kernel_only_until_its_connection_is_settled`.
 

@@ -24,7 +24,8 @@ const CLOSE: [(usize, u8); 3] = [(BACK, FIN | ACK), (THERE, FIN | ACK), (BACK, A
 
 fn chain(more: &str) -> String {
     format!(
-        "{FIREWALL_AND_NAT}\nfirewall.check_handshake = false\ntimeouts.tcp_transitory_s = 5\n{more}"
+        "{FIREWALL_AND_NAT}\nfirewall.check_handshake = false\n\
+         timeouts.tcp_transitory_s = 5\n{more}"
     )
 }
 

@@ -1,4 +1,4 @@
-//! Gives a young connection to the kernel path, which then notes its steps in the place of the pipe.
+//! Gives a young connection to the kernel path, which then notes its steps for the pipe.
 //!
 //! The SYN decides for the initiator's segments, and its answer for those of the responder. That
 //! holds only if the chain has read nothing but young entries, which no later step changes at once.

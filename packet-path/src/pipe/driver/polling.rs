@@ -1,7 +1,7 @@
 //! Decides when an idle packet thread polls instead of sleeping.
 //!
-//! With a kernel path, a short connection gives the thread three small tasks: its SYN, the outcome of
-//! the commit, and the answer. A wake-up for each would take longer than the task. So the thread
+//! With a kernel path, a short connection gives the thread three small tasks: its SYN, the outcome
+//! of the commit, and the answer. A wake-up for each would take longer than the task. So the thread
 //! polls for a moment after each, and yields, because the store may need the same processor.
 
 use nearstate_store::Time;
@@ -38,7 +38,8 @@ mod tests {
 
     #[test]
     fn a_thread_polls_only_after_a_handshake_and_not_beside_a_busy_neighbour() {
-        let (mut polling, at) = (Polling::default(), Time(0).plus_ms(5000));
+        let mut polling = Polling::default();
+        let at = Time(0).plus_ms(5000);
         polling.note_yield(at, at.plus_ns(YIELD_NS_MAX));
         assert!(polling.is_on(at, at) && !polling.is_on(at.plus_ns(WINDOW_NS), at));
         polling.note_yield(at, at.plus_ms(3));

@@ -3,18 +3,18 @@
 //! Such a port may steer answers to another slot than that of the connection. The entry `nat-in`
 //! then lies there *apart*: it holds the port, points to the inside endpoint, and never changes.
 //! Answers move to the connection's slot, and use `nat-out`. Packets need entries of two slots, so
-//! they stay out of the flow cache. The entry apart ends one idle time after the host's last packet.
+//! they stay out of the flow cache. The entry apart lives as long as an idle connection.
 //!
 //! **Invariant:** A packet leaves only while both entries name each other, so a port has one holder
 //! (P5) whichever of them is lost. Test: `half_an_adoption_passes_no_packet_to_the_wrong_host`.
 
 use super::{Mapping, Nat44, Remote, Way, connections};
+use crate::chain::Chain;
 use crate::extension::{Call, Definition, Halt, PacketFunction, Phase, SettingsError, Setup};
 use crate::functions::nat::mapping::{Ends, is_apart, set_apart};
 use crate::functions::nat::mapping_life::Life;
 use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::packet::headers::tcp;
-use crate::pipe::{Stages, SteeredChain};
 use crate::verdict::{DropReason, Verdict};
 use nearstate_placement::{FlowTuple, Side, Steering};
 use nearstate_store::{Condition, Endpoint, Entry, Fill, Key, SlotId, TenantId, Time, Write};
@@ -51,17 +51,18 @@ pub enum AdoptionError {
     Reserved,
 }
 
-impl SteeredChain {
+impl Chain {
     /// Returns the transactions that give an open flow from inside an external endpoint. The caller
     /// commits them in this order, and may repeat them. A condition fails if an earlier attempt has
     /// got that far, or if an endpoint is in use. Going on is safe in both cases.
     #[doc(hidden)]
     pub fn adoption(
         &self,
+        steering: &Steering,
         flow: &FlowTuple,
         external: Endpoint,
     ) -> Result<Vec<Changes>, AdoptionError> {
-        let nat = self.chain().nat().filter(|nat| nat.maps_connections());
+        let nat = self.nat().filter(|nat| nat.maps_connections());
         let nat = nat.ok_or(AdoptionError::Mapping)?;
         if !flow.has_ports() || flow.source.ipv4().and(flow.destination.ipv4()).is_none() {
             return Err(AdoptionError::Protocol);
@@ -70,7 +71,6 @@ impl SteeredChain {
             return Err(AdoptionError::Address);
         }
         let ends = Ends::of_flow(self.tenant(), flow, external);
-        let steering = self.steering();
         let is_service = |side| steering.service_map()?.classify(side, &ends.flow_from(side));
         if nat.way_out(flow) != Way::Out
             || nat.static_map.inside_of(flow.protocol, &external).is_some()

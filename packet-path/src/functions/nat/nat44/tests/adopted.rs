@@ -19,9 +19,18 @@ fn external(port: u16) -> Endpoint {
     Endpoint::v4([198, 51, 100, 1], port)
 }
 
+fn adoption(
+    network: &Network,
+    flow: &FlowTuple,
+    external: Endpoint,
+) -> Result<Vec<Changes>, AdoptionError> {
+    let steered = network.cluster.chain();
+    steered.chain().adoption(steered.steering(), flow, external)
+}
+
 fn steps(network: &Network, protocol: u8, source: Endpoint, port: u16) -> Vec<Changes> {
     let flow = FlowTuple { protocol, source, destination: SERVER };
-    network.cluster.chain().adoption(&flow, external(port)).unwrap()
+    adoption(network, &flow, external(port)).unwrap()
 }
 
 fn adopt(network: &mut Network, protocol: u8, source: Endpoint, port: u16) -> bool {
@@ -134,7 +143,7 @@ fn an_adoption_is_refused_with_its_reason() {
     let refusal = |key: &str, protocol, external| {
         let network = Network::new("nat", &format!("{key}\n{forward}"));
         let flow = FlowTuple { protocol, source: HOST, destination: SERVER };
-        network.cluster.chain().adoption(&flow, external).unwrap_err()
+        adoption(&network, &flow, external).unwrap_err()
     };
     assert_eq!(refusal("", 17, external(80)), AdoptionError::Mapping);
     assert_eq!(refusal(KEY, 50, external(0)), AdoptionError::Protocol);
