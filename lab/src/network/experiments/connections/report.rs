@@ -11,8 +11,10 @@ use nearstate_text::{Align, TextTable};
 use serde::Serialize;
 use serde_json::json;
 
-/// Most commits that hold a packet, for each connection. A slow handshake needs a second one.
+/// Most commits that hold a packet, for each connection.
 const WAITS_MAX: f64 = 1.1;
+/// A connection that takes longer may need one more, because its pipe has settled the handshake.
+const SLOW_US: u32 = 250_000;
 const LEGEND: &str = "Medians of the rounds. \"ratio\" compares with nftables. The last five \
     columns count for one connection: processor time of the whole machine, commits that hold a \
     packet, all commits, reads at another node, and frames between nodes. On a \"switch\" one node \
@@ -31,6 +33,8 @@ struct Figures {
     p99_us: f64,
     processor_us: f64,
     waits: f64,
+    #[serde(skip)]
+    slow_share: f64,
     commits: f64,
     remote_reads: f64,
     frames_between_nodes: f64,
@@ -69,6 +73,9 @@ impl Figures {
                 it.reading.busy_processors * 1e6 / it.reading.rate.max(1.0)
             })?,
             waits: each(|it| it.counts.commits)?,
+            slow_share: each(|it| {
+                it.exchanges.times_us.iter().filter(|us| **us >= SLOW_US).count() as u64
+            })?,
             commits: each(|it| it.counts.commits + it.counts.deferred_commits)?,
             remote_reads: each(|it| it.counts.tcp_reads)?,
             frames_between_nodes: each(|it| it.control_frames)?,
@@ -102,7 +109,7 @@ impl Figures {
                 self.answered + self.failed
             ));
         }
-        let waits_often = gateway != Gateway::Strict && self.waits > WAITS_MAX;
+        let waits_often = gateway != Gateway::Strict && self.waits > WAITS_MAX + self.slow_share;
         waits_often.then(|| format!("a connection waits for {:.2} commits", self.waits))
     }
 }
