@@ -105,7 +105,8 @@ pub(in crate::router) fn copy_for_answer(frame: &Frame, pool: &mut FramePool) ->
     let mut copy = pool.take()?;
     copy.bytes[..frame.len.into()].copy_from_slice(frame.as_slice());
     copy.bytes[NOTES_AT..].copy_from_slice(&frame.bytes[NOTES_AT..]);
-    (copy.len, copy.side) = (frame.len, frame.side);
+    // With its buffer's old tag, a port's user would take the answer for that other packet.
+    (copy.len, copy.side, copy.tag) = (frame.len, frame.side, 0);
     copy.set_mark(Mark { is_answer: true, is_metered: false, ..frame.mark() });
     Some(copy)
 }
