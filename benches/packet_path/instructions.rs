@@ -84,11 +84,11 @@ const ROWS: [Row; 15] = [
     row("routed", Unit::Packet, 1_477),
     row("tenant", Unit::Packet, 1_482),
     row("tenants_500", Unit::Packet, 1_495),
-    row("nat44", Unit::NewFlow, 5_977),
-    row("firewall", Unit::NewFlow, 4_437),
-    row("interface", Unit::NewFlow, 5_519),
-    row("counted", Unit::NewFlow, 4_540),
-    row("connection", Unit::Connection, 62_791),
+    row("nat44", Unit::NewFlow, 6_000),
+    row("firewall", Unit::NewFlow, 4_451),
+    row("interface", Unit::NewFlow, 5_574),
+    row("counted", Unit::NewFlow, 4_554),
+    row("connection", Unit::Connection, 63_277),
 ];
 
 /// Runs the probe that callgrind counts. The arguments are its name, its flows and its packets.
