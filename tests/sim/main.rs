@@ -149,7 +149,7 @@ fn a_cluster_returns_when_all_its_nodes_get_other_addresses() {
 #[test]
 #[ignore = "long: .ci/long seeds"]
 fn a_founder_in_a_new_container_forms_no_second_cluster() {
-    for seed in [4, 27] {
+    for seed in [4, 42] {
         let faults = faults_of(seed);
         assert!(faults.containers > 0, "seed {seed}: {faults}");
     }
