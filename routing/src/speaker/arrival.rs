@@ -36,7 +36,7 @@ impl<E: Exchange> Peer<E> {
             self.sessions.remove(index);
             return self.on_stray(now, segment, shared);
         }
-        if !session.tcp.on_segment(now, segment) {
+        if !session.on_segment(now, segment) {
             self.journal.add(Count::SegmentsRefused, 1);
         }
         if matches!(session.stage, Stage::Connect) && session.tcp.phase == Phase::Open {

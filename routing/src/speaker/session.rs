@@ -7,7 +7,7 @@ use super::journal::Journal;
 use crate::bgp::{self, Dialect, Kind, Notification, Open, Restart};
 use crate::config::PeerConfig;
 use crate::neighbour::Family;
-use crate::tcp::{Connection, Phase};
+use crate::tcp::{Connection, Phase, Segment};
 use crate::time::Instant;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -23,6 +23,8 @@ pub(super) const RACE_TIME: Duration = Duration::from_secs(4);
 const OPEN_TIME: Duration = Duration::from_secs(30);
 /// Without a hold time, a peer may stop reading for this long (RFC 9687). Else for two hold times.
 const SEND_HOLD_TIME: Duration = Duration::from_secs(480);
+/// The longest timeout of a peer's TCP. It doubles with each try while no node is the speaker.
+const REPETITION_TIME: Duration = Duration::from_secs(120);
 /// Updates are written only while TCP's queue is shorter than this.
 pub(crate) const QUEUE_BYTES_MAX: usize = 32 << 10;
 
@@ -91,6 +93,8 @@ pub(crate) struct Session<E> {
     pub(super) young_until: Instant,
     expires_at: Instant,
     keepalive_at: Instant,
+    /// Until then the peer may still have to repeat what was lost in a takeover.
+    awaits_repetition_until: Instant,
 }
 
 impl<E: Exchange> Session<E> {
@@ -102,6 +106,7 @@ impl<E: Exchange> Session<E> {
             young_until: now + ANSWER_TIME,
             expires_at: now + CONNECT_TIME,
             keepalive_at: Instant::NEVER,
+            awaits_repetition_until: Instant::PAST,
         }
     }
 
@@ -116,7 +121,17 @@ impl<E: Exchange> Session<E> {
             Self { is_outbound, stage, young_until: Instant::PAST, ..Self::new(now, tcp) };
         session.restart_hold_timer(now);
         session.keepalive_at = session.hold_time().map_or(Instant::NEVER, |_| now);
+        session.awaits_repetition_until = now + REPETITION_TIME;
         session
+    }
+
+    /// Does [`Connection::on_segment`]. A peer is not silent if a takeover has lost its messages.
+    pub(crate) fn on_segment(&mut self, now: Instant, segment: &Segment) -> bool {
+        let is_taken = self.tcp.on_segment(now, segment);
+        if is_taken && now < self.awaits_repetition_until && self.tcp.lacks_bytes_before(segment) {
+            self.restart_hold_timer(now);
+        }
+        is_taken
     }
 
     pub(crate) fn exchange(&self) -> Option<&E> {

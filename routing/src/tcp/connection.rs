@@ -201,6 +201,11 @@ impl Connection {
         header.has(ACK) && self.on_acceptable(now, segment)
     }
 
+    /// Tells whether a segment shows that the peer has sent bytes which have not arrived.
+    pub(crate) fn lacks_bytes_before(&self, segment: &Segment) -> bool {
+        distance(self.receiver.next, segment.header.sequence) > 0
+    }
+
     /// Tells whether the peer has given up this handshake, and begins another on the same ports.
     pub(crate) fn is_other_syn(&self, segment: &Segment) -> bool {
         let header = &segment.header;

@@ -97,6 +97,27 @@ fn a_forged_reset_ends_no_session_also_after_a_takeover() {
 }
 
 #[test]
+fn the_hold_timer_waits_for_the_repetition_of_what_a_takeover_has_lost() {
+    let life_s = |has_takeover: bool, has_loss: bool| {
+        let mut script = established();
+        script.edge.set_speaking(script.now, !has_takeover);
+        script.send(&[]);
+        if has_loss {
+            // This peer never runs its timer, so it repeats nothing.
+            script.tcp.send(script.now, &bgp::message(Kind::Keepalive, &[]));
+            script.tcp.poll_segment(script.now).unwrap();
+        }
+        let began = script.now;
+        while script.edge.sessions(script.now)[0].peer.state == "established" {
+            script.send(&[]);
+        }
+        script.now.since(began).as_secs()
+    };
+    assert!((120..=129).contains(&life_s(true, true)));
+    assert!(life_s(true, false) <= 9 && life_s(false, true) <= 9);
+}
+
+#[test]
 fn a_peer_that_stops_reading_loses_its_session() {
     let mut script = established();
     let mut packet = Vec::new();
