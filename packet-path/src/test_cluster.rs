@@ -97,6 +97,7 @@ impl TestCluster {
         let link = Link {
             store: self.store.clone(),
             is_far: node == FAR_NODE,
+            answers_left: usize::MAX,
             has_current_replica,
             answers,
             waiting,
@@ -200,6 +201,25 @@ impl TestCluster {
     #[inline]
     pub fn send_all(&mut self, frames: &[(usize, Side, impl AsRef<[u8]>)]) -> Vec<Fate> {
         let mut fates = self.fates(frames.len());
+        self.deliver(frames, &mut fates);
+        self.finish(fates)
+    }
+
+    /// Gives a frame to the far node and to another. The far one first gets only so many answers.
+    #[cfg(test)]
+    pub(crate) fn send_overtaken(&mut self, side: Side, frame: &[u8], answers: usize) -> Vec<Fate> {
+        let mut fates = self.fates(2);
+        self.deliver(&[(FAR_NODE, side, frame), (0, side, frame)], &mut fates);
+        self.pipes[FAR_NODE].access_mut().answers_left = answers;
+        for node in [FAR_NODE, 0] {
+            while self.pipes[node].on_completions(self.now, &mut fates) > 0 {}
+        }
+        self.pipes[FAR_NODE].access_mut().answers_left = usize::MAX;
+        self.finish(fates)
+    }
+
+    #[inline]
+    fn deliver(&mut self, frames: &[(usize, Side, impl AsRef<[u8]>)], fates: &mut Fates) {
         for (node, pipe) in self.pipes.iter_mut().enumerate() {
             let own = (0..).zip(frames).filter(|(_, (to, ..))| to % Self::NODES == node);
             let mut own = own.map(|(tag, (_, side, bytes))| {
@@ -210,9 +230,13 @@ impl TestCluster {
             while let Some(first) = own.next() {
                 let mut burst: Burst =
                     [first].into_iter().chain(&mut own).take(BURST_MAX).collect();
-                pipe.on_burst(self.now, &mut burst, &mut fates);
+                pipe.on_burst(self.now, &mut burst, fates);
             }
         }
+    }
+
+    #[inline]
+    fn finish(&mut self, mut fates: Fates) -> Vec<Fate> {
         while self.pipes.iter().any(|pipe| pipe.parked() > 0)
             && let Some(deadline) = self.pipes.iter().filter_map(Pipe::next_deadline).min()
         {
@@ -335,6 +359,7 @@ impl Output for Fates {
 struct Link {
     store: Rc<RefCell<Baseline>>,
     is_far: bool,
+    answers_left: usize,
     /// `None` without a replica.
     has_current_replica: Option<bool>,
     answers: VecDeque<Completion>,
@@ -446,6 +471,7 @@ impl StateAccess for Link {
     }
 
     fn poll(&mut self, now: Time) -> Option<Completion> {
+        self.answers_left = self.answers_left.checked_sub(1)?;
         self.answers.pop_front().or_else(|| {
             let (token, changes, edit) = self.waiting.pop_front()?;
             let mut store = self.store.borrow_mut();

@@ -36,6 +36,14 @@ pub(super) struct Claim {
     pub(super) admitted: Counter,
 }
 
+/// Why a limit does not refuse a packet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Room {
+    Free,
+    /// The limit is reached, but the packet's flow has one of its units.
+    Held,
+}
+
 impl Claim {
     /// Returns `None` if the packet has nothing to do with a limit that matches its flow.
     pub(super) fn new(limit: &Limit, turn: &Turn, call: &Call<'_>) -> Option<Self> {
@@ -104,14 +112,16 @@ impl Claim {
     }
 
     /// Refuses the packet if it needs a unit, and none is free.
-    fn check_room(&self, call: &mut Call<'_>) -> Result<(), Halt> {
-        if let Some(bound) = self.takes
-            && self.stored_count(call)? >= Some(bound.most.into())
-            && self.stored_unit(call)?.is_none()
-        {
-            return Err(self.refuse(bound, call));
+    ///
+    /// The count is read before the unit. In the other order, a copy of the packet could take the
+    /// last unit between the two reads.
+    fn check_room(&self, call: &mut Call<'_>) -> Result<Room, Halt> {
+        match self.takes {
+            Some(bound) if self.stored_count(call)? >= Some(bound.most.into()) => {
+                self.stored_unit(call)?.map(|_| Room::Held).ok_or_else(|| self.refuse(bound, call))
+            }
+            _ => Ok(Room::Free),
         }
-        Ok(())
     }
 
     /// Whether the packet must pay. Another packet of its flow may have done that.
@@ -143,7 +153,7 @@ impl Claim {
     /// Drops a packet after a refused payment. The store does not name the full bucket.
     fn blame(&self, call: &mut Call<'_>) -> Result<(), Halt> {
         match (self.takes, self.draws) {
-            (_, Some(rate)) => self.check_room(call).and_then(|()| Err(self.refuse(rate, call))),
+            (_, Some(rate)) => self.check_room(call).and_then(|_| Err(self.refuse(rate, call))),
             (Some(bound), None) => Err(self.refuse(bound, call)),
             (None, None) => Ok(()),
         }
@@ -178,10 +188,11 @@ fn pause<'a>(hash: u64, call: &'a mut Call<'_>) -> &'a mut [u64; 2] {
 
 /// Takes a packet's next step with its claims. Returns `Ok` when all are paid.
 pub(super) fn pay_all(claims: &[Claim], call: &mut Call<'_>) -> Result<(), Halt> {
-    let [paid, tried, refused, _] = call.memo().to_le_bytes();
-    let mut payment = Payment { paid, tried, is_refused: refused == 1 };
+    let [paid, tried, refused, had_room] = call.memo().to_le_bytes();
+    let mut payment = Payment { paid, tried, is_refused: refused == 1, had_room };
     let ended = payment.advance(claims, call);
-    *call.memo() = u32::from_le_bytes([payment.paid, payment.tried, payment.is_refused.into(), 0]);
+    let Payment { paid, tried, is_refused, had_room } = payment;
+    *call.memo() = u32::from_le_bytes([paid, tried, is_refused.into(), had_room]);
     ended
 }
 
@@ -194,6 +205,8 @@ struct Payment {
     tried: u8,
     /// Whether the store has refused that one.
     is_refused: bool,
+    /// A bit for each claim that had a free unit. Only the store may refuse it after that.
+    had_room: u8,
 }
 
 impl Payment {
@@ -208,21 +221,29 @@ impl Payment {
             self.give_back(claims, call)?;
             claims.get(usize::from(self.tried)).map_or(Ok(()), |claim| claim.blame(call))?;
         }
-        if self.paid == 0 {
-            // Most refusals need no transaction.
-            claims.iter().try_for_each(|claim| claim.check_pause(call))?;
-        }
+        let held = if self.paid == 0 { self.check_early(claims, call)? } else { 0 };
         for (number, claim) in (0..).zip(claims) {
-            if !self.has_paid(number) && claim.is_due(call)? {
-                if self.paid == 0 {
-                    // A pass has too few reads for the counts of units that the flow already holds.
-                    claims[number.into()..].iter().try_for_each(|claim| claim.check_room(call))?;
-                }
+            if (self.paid | held) >> number & 1 == 0 && claim.is_due(call)? {
                 self.tried = number;
                 claim.pay(call)?;
             }
         }
         Ok(())
+    }
+
+    /// Finds the refusals that need no transaction. Returns a bit for each [`Room::Held`].
+    fn check_early(&mut self, claims: &[Claim], call: &mut Call<'_>) -> Result<u8, Halt> {
+        claims.iter().try_for_each(|claim| claim.check_pause(call))?;
+        let mut held = 0;
+        for (number, claim) in claims.iter().enumerate() {
+            if self.had_room >> number & 1 == 0 {
+                match claim.check_room(call)? {
+                    Room::Free => self.had_room |= 1 << number,
+                    Room::Held => held |= 1 << number,
+                }
+            }
+        }
+        Ok(held)
     }
 
     fn give_back(self, claims: &[Claim], call: &mut Call<'_>) -> Result<(), Halt> {

@@ -88,6 +88,19 @@ fn nodes_that_race_admit_exactly_the_limit() {
 }
 
 #[test]
+fn two_copies_of_a_syn_share_the_last_unit_in_any_order_of_their_reads() {
+    for site in SITES {
+        for answers in 0..12 {
+            let mut network = site.start(&limit(&site, "one", "all", "connections = 1"));
+            let syn = site.connection(1, 1000).segment(OPENER, SYN).build();
+            let fates = network.cluster.send_overtaken(site.opened_from, &syn, answers);
+            assert!(fates.iter().all(|fate| verdict(fate) == PASSES), "{answers}: {fates:?}");
+            assert_eq!(units(&network), 1);
+        }
+    }
+}
+
+#[test]
 fn a_unit_lives_as_long_as_its_flow() {
     for (site, per) in [(FIREWALL, "all"), (NAT, "source")] {
         let mut network = site.start(&limit(&site, "one", per, "connections = 1"));
