@@ -111,17 +111,19 @@ fn table(pools: &[PoolUse]) -> TextTable {
         ("full in", Align::Right),
     ]);
     for pool in pools {
+        let of_blocks = |cell: String| if maps_connections(pool) { "-".to_owned() } else { cell };
+        let growth = pool.blocks_per_second.map_or("-".to_owned(), |it| format!("{it:.1}"));
         let cells = vec![
             pool.pool.to_string(),
-            grouped(pool.total.blocks),
-            grouped(pool.total.blocks_held),
-            format!("{:.1} %", pool.total.percent()),
+            of_blocks(grouped(pool.total.blocks)),
+            of_blocks(grouped(pool.total.blocks_held)),
+            of_blocks(format!("{:.1} %", pool.total.percent())),
             format!("{:.0} %", pool.fullest_slot.percent()),
             grouped(pool.live.tcp),
             grouped(pool.live.udp),
             grouped(pool.live.icmp),
             grouped(pool.resting.sum()),
-            pool.blocks_per_second.map_or("-".to_owned(), |growth| format!("{growth:.1}")),
+            of_blocks(growth),
             match pool.total.blocks_held >= pool.total.blocks {
                 true => "full".to_owned(),
                 false => pool.full_in_s.map_or("-".to_owned(), span),
@@ -208,6 +210,16 @@ mod tests {
         ] {
             assert!(text.contains(said), "{said}: {text}");
         }
+    }
+
+    #[test]
+    fn a_nat_for_servers_is_shown_without_blocks() {
+        let mut pool = PoolUse::default();
+        pool.total.blocks = 777;
+        pool.fullest_slot.blocks = 10;
+        pool.fullest_slot.blocks_held = 4;
+        let text = table(&[pool]).render(screen_width());
+        assert!(text.contains(" 40 %") && !text.contains("777"), "{text}");
     }
 
     #[test]
