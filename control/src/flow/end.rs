@@ -515,6 +515,16 @@ mod tests {
     }
 
     #[test]
+    fn the_port_of_an_adopted_connection_ends_with_its_host() {
+        let tenant = TenantId(0);
+        let key = state_key::with_remote(state_key::nat_in(tenant, 6, EXTERNAL), WEB);
+        let beside = held(key, HOST);
+        let value = nearstate_nf_node::nf::mapping::set_apart(beside.value);
+        let host = FlowSelection::Host { address: HOST.ip(), tenant };
+        assert!(!host.holds(&beside) && host.holds(&HeldEntry { value, ..beside }));
+    }
+
+    #[test]
     fn a_flow_ends_alone_and_an_endpoint_with_all_its_entries() {
         let tenant = TenantId(0);
         let to_web = |source| FlowTuple { protocol: 6, source, destination: WEB };

@@ -422,3 +422,17 @@ async fn drops(survey: &mut Survey<'_>, protocol: u8, ends: Vec<FlowEnd>) -> Vec
     all.truncate(DROPS_MAX);
     all
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::entry::samples::held;
+
+    #[test]
+    fn only_a_mapping_for_all_destinations_has_a_block() {
+        let [host, server, external] = [10, 192, 198].map(|it| Endpoint::v4([it, 0, 2, 1], 80));
+        let key = state_key::nat_out(nearstate_store::TenantId(0), 6, host);
+        assert!(takes_from_block(&held(key, external)));
+        assert!(!takes_from_block(&held(state_key::with_remote(key, server), external)));
+    }
+}

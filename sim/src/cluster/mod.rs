@@ -4,6 +4,7 @@
 //! This module acts as the administrator. It starts the first process to form a cluster and the
 //! others to join it, and restarts those that have ended. The nodes do everything else themselves.
 
+mod adoptions;
 mod containers;
 mod edge;
 mod end_entries;
@@ -190,6 +191,7 @@ pub(crate) struct Cluster {
     pub(crate) streams: Streams,
     /// The scenario of a function, which replaces flows and streams.
     play: Option<Play>,
+    adoptions: adoptions::Adoptions,
     /// The peers of a provider edge, if the cluster is one.
     pub(crate) edge: Option<EdgePlay>,
     tenants: tenants::TenantOperator,
@@ -325,6 +327,7 @@ impl Cluster {
             flows: TestFlows::new(topology, options.recording.clone(), flow_dice),
             streams: Streams::default(),
             play,
+            adoptions: adoptions::Adoptions::default(),
             edge: None,
             tenants: tenants::TenantOperator::default(),
             kernel_packets: 0,

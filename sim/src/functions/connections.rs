@@ -3,7 +3,8 @@
 //! The run ends after the short lifetime. Open connections must then have all their entries. Those
 //! that have ended or never opened must have none, unless they met a fault.
 
-use super::{Fate, Hosts, Script, Step, Verdict};
+use super::{Adoption, Fate, Hosts, Script, Step, Verdict};
+use crate::traffic::wires::Tenant;
 use core::net::Ipv4Addr;
 use nearstate_nf_node::packet::headers::tcp::{self, flags::*};
 use nearstate_nf_node::packet::{PacketBuilder, parse};
@@ -14,6 +15,8 @@ const SERVER: Endpoint = Endpoint::v4([192, 0, 2, 1], 80);
 const SERVICE: Endpoint = Endpoint::v4([203, 0, 113, 80], 80);
 /// The address of a named pool.
 const NAMED: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 9);
+/// Behind a NAT for servers, one of so many talks brings its external port.
+const ADOPTED_EVERY: usize = 6;
 const TRANSITORY_S: u64 = 5;
 /// The document with the check of handshakes.
 const STRICT: usize = 3;
@@ -61,6 +64,7 @@ struct Talk {
     /// Whether a late copy of a segment may still end the connection, or open it again.
     has_copies: bool,
     is_undisturbed: bool,
+    is_adopted: bool,
 }
 
 impl Talk {
@@ -99,6 +103,8 @@ impl Talk {
         match self.stays_open {
             _ if !self.is_done => None,
             true => (!may_be_closed).then_some(if self.side == Side::Inside { 2 } else { 4 }),
+            // The NAT takes an adopted connection for open.
+            false if self.is_adopted && !self.segments.contains(&CLOSE[0]) => None,
             false => (self.is_undisturbed && !self.has_copies).then_some(0),
         }
     }
@@ -136,6 +142,11 @@ impl<const MAPS_CONNECTIONS: bool> Script for Short<MAPS_CONNECTIONS> {
         talk % 4 < 2
     }
 
+    fn adoption(&self, talk: usize) -> Option<Adoption> {
+        let talk = self.talks.get(talk).filter(|talk| talk.is_adopted)?;
+        Some(Adoption { flow: talk.sent, external: talk.received?.source })
+    }
+
     fn begin(&mut self, hosts: &mut Hosts, talk: usize) {
         let (parts, stays_open) = COURSES[talk % COURSES.len()];
         let host = 10 + (talk % 16) as u8;
@@ -144,12 +155,19 @@ impl<const MAPS_CONNECTIONS: bool> Script for Short<MAPS_CONNECTIONS> {
             _ => (Side::Outside, [192, 0, 2, host], SERVICE),
         };
         let source = Endpoint::v4(client, 10_000 + talk as u16);
+        let sent = FlowTuple { protocol: tcp::PROTOCOL, source, destination };
+        let is_adopted = MAPS_CONNECTIONS
+            && talk.is_multiple_of(ADOPTED_EVERY)
+            && hosts.tenant() == Tenant::Default;
+        // The NAT itself chooses no port below 1024.
+        let external = Endpoint::v4([198, 19, 0, 1], 1 + (talk / ADOPTED_EVERY) as u16);
         self.talks.push(Talk {
             segments: parts.concat(),
             stays_open,
             side,
-            sent: FlowTuple { protocol: tcp::PROTOCOL, source, destination },
-            received: None,
+            sent,
+            received: is_adopted.then_some(FlowTuple { source: external, ..sent }),
+            is_adopted,
             began: None,
             is_done: false,
             has_copies: false,

@@ -13,9 +13,9 @@ use crate::{log, words};
 use core::fmt;
 use nearstate_nf_node::extension::Refused;
 use nearstate_nf_node::packet::parse;
-use nearstate_placement::Side;
 use nearstate_placement::system::records::{RecordChange, Records};
-use nearstate_store::{Entry, Key, NodeId, Time};
+use nearstate_placement::{FlowTuple, Side};
+use nearstate_store::{Endpoint, Entry, Key, NodeId, Time};
 
 /// The quota of a tenant that runs a function's scenario. `default` then needs no room.
 const TENANT_ENTRIES: u32 = 12_000;
@@ -79,6 +79,13 @@ struct Packet {
 pub(crate) struct Sending {
     pub(crate) packet: usize,
     pub(crate) delay_ms: u64,
+}
+
+/// A flow from inside, and the external endpoint that it must get.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Adoption {
+    pub(crate) flow: FlowTuple,
+    pub(crate) external: Endpoint,
 }
 
 /// A script's means to send packets and to report.
@@ -225,6 +232,11 @@ impl Play {
 
     pub(crate) fn take_unscheduled(&mut self) -> Vec<Sending> {
         core::mem::take(&mut self.hosts.unscheduled)
+    }
+
+    pub(crate) fn adoption_before(&self, packet: usize) -> Option<Adoption> {
+        let Step { talk, number } = self.hosts.packets[packet].step;
+        self.script.adoption(talk).filter(|_| number == 0)
     }
 
     /// Returns the next copy of a packet, unless it has its verdict.

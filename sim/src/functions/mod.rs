@@ -19,8 +19,8 @@ mod together;
 use crate::traffic::packet_settings::RoutedSettings;
 use core::net::Ipv4Addr;
 pub use coverage::{Coverage, TalkCounts};
+pub(crate) use hosts::{Adoption, Play, Sending};
 use hosts::{Fate, Hosts, Step, Verdict};
-pub(crate) use hosts::{Play, Sending};
 use nearstate_placement::system::records::{RecordChange, Records};
 use nearstate_store::{Entry, Key};
 
@@ -87,6 +87,11 @@ trait Script {
     /// Whether most packets of a talk go to one node, as behind a switch.
     fn keeps_node(&self, _talk: usize) -> bool {
         false
+    }
+
+    /// Returns the connection that an operator must enter before the packets of a talk.
+    fn adoption(&self, _talk: usize) -> Option<Adoption> {
+        None
     }
 
     /// Whether an external address is only in other documents than this one.

@@ -253,7 +253,7 @@ impl Process {
     }
 
     /// Creates a link for a client. Returns the client's number, the link and its doorbell.
-    fn link(&self, number: u64) -> (u64, PipeLink, Arc<Doorbell>) {
+    pub(crate) fn link(&self, number: u64) -> (u64, PipeLink, Arc<Doorbell>) {
         let bell = Arc::new(Doorbell::new().expect("there is memory for a bell"));
         // The number includes the process's, so a restarted node uses new client numbers.
         let number = self.node().0 << 16 | self.number << 3 | number;

@@ -134,7 +134,9 @@ pub const fn is_apart(value: &Value) -> bool {
     value.0[3] & APART != 0
 }
 
-pub(crate) const fn set_apart(mut value: Value) -> Value {
+#[doc(hidden)]
+#[must_use]
+pub const fn set_apart(mut value: Value) -> Value {
     value.0[3] |= APART;
     value
 }
