@@ -137,6 +137,22 @@ fn errors_and_fragments_reach_an_adopted_flow() {
 }
 
 #[test]
+fn an_expected_flow_never_takes_the_port_of_an_adopted_one() {
+    let tftp = Endpoint { port: 69, ..SERVER };
+    let request = PacketBuilder::udp(HOST, tftp).payload(b"\0\x01boot\0octet\0");
+    for (destination, answered) in [(tftp, Err("no-mapping")), (SERVER, Ok(HOST))] {
+        let mut network = Network::new("nat tftp", KEY);
+        let flow = FlowTuple { protocol: 17, source: HOST, destination };
+        let steps = adoption(&network, &flow, external(4002)).unwrap();
+        assert!(steps.iter().all(|it| network.cluster.commit(it)));
+        let asked = network.flow(Inside, &request).unwrap().source;
+        let block = PacketBuilder::udp(SERVER, asked).payload(b"\0\x03\0\x01text");
+        assert_eq!(network.flow(Outside, &block).map(|it| it.destination), answered);
+        assert_eq!(back(&mut network, SERVER, external(4002)), Err("no-mapping"));
+    }
+}
+
+#[test]
 fn an_adoption_is_refused_with_its_reason() {
     let forward = "nat.static = [{ protocol = 'udp', external = '198.51.100.1:53', \
                    inside = '10.0.0.9:53' }]";
