@@ -81,6 +81,15 @@ fn seeds_that_once_broke_the_promise_of_a_function_do_so_no_more() {
     }
 }
 
+/// A copy of a SYN read young entries of the balancer, and no source yet.
+#[test]
+#[ignore = "long: .ci/long seeds"]
+fn a_syn_that_races_its_copy_leaves_with_source_nat() {
+    let scenario = FunctionScenario::all().iter().find(|it| it.name() == "server-nat").unwrap();
+    let options = Options { nodes: Some(3), ..Options::default() };
+    assert_eq!(simulate_function(3640, &options, *scenario).unwrap().violations, []);
+}
+
 /// A node returns with old files while the witness that knows better is cut off.
 #[test]
 #[ignore = "long: .ci/long seeds"]

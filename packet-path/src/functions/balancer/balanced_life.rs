@@ -14,7 +14,7 @@
 
 use crate::functions::balancer::load_balancer::entries::REVISION_WORD;
 use crate::functions::balancer::load_balancer::{Choice, Phase, segment};
-use crate::functions::connection_tag::{Layout, Sender, TagPhase};
+use crate::functions::connection_tag::{Layout, Sender, Steps, TagPhase};
 use crate::nf::timeouts::Timeouts;
 use crate::nf::{Changes, Packet};
 use crate::packet::headers::tcp::Segment;
@@ -94,6 +94,13 @@ pub(crate) fn revise(key: Key, mut value: Value, revision: u64, timeouts: &Timeo
 /// Whether an entry has the state that the first SYN of a connection gives it.
 pub(crate) fn is_new(value: &Value) -> bool {
     End::decode(Choice::decode(value).phase, value) == OPEN
+}
+
+/// Whether a backend's entry is that of an open connection. A young entry only counts as one.
+pub(crate) fn has_ended_handshake(backend: &Value) -> bool {
+    let tag = Layout::Choice(Sender::Responder).tag(backend);
+    Choice::decode(backend).phase == Phase::Plain
+        && tag.is_none_or(|tag| tag.steps.has(Steps::ACKNOWLEDGED))
 }
 
 /// Sets the state in one entry of a tagged connection.

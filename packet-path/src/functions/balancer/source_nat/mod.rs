@@ -18,7 +18,7 @@ use crate::extension::{
     self, Call, Counter, Definition, Halt, Loss, PacketFunction, Reason, SettingsError, Setup, Term,
 };
 use crate::functions::balancer::BACKEND_TAKEN;
-use crate::functions::balancer::balanced_life::{Place, Turn, is_aborted};
+use crate::functions::balancer::balanced_life::{Place, Turn, has_ended_handshake, is_aborted};
 use crate::functions::balancer::load_balancer::entries::ClientFlow;
 use crate::functions::balancer::load_balancer::{Choice, Phase, segment};
 use crate::nf::decisions::BalancerStep;
@@ -298,7 +298,7 @@ fn is_established(call: &mut Call<'_>) -> Result<bool, Halt> {
     let FlowTuple { protocol, source: client, destination: backend } = call.tuple();
     let key = state_key::balance_reply(call.tenant(), protocol, client, backend);
     let reply = call.peek(call.slot(), &key)?;
-    Ok(reply.is_some_and(|reply| Choice::decode(&reply.value).phase == Phase::Plain))
+    Ok(reply.is_some_and(|reply| has_ended_handshake(&reply.value)))
 }
 
 fn without_flow(call: &Call<'_>) -> Halt {

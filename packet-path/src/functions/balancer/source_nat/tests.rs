@@ -250,3 +250,15 @@ fn addresses_that_cannot_work_are_refused() {
         assert!(error.contains(reason), "{sources}: {error}");
     }
 }
+
+#[test]
+fn a_copy_of_a_syn_that_finds_only_the_young_entries_of_the_balancer_gets_a_source() {
+    let one_wait = |sources| {
+        with_sources(CHAINS[1], sources).replace("rules =", "check_handshake = false\nrules =")
+    };
+    let mut hosts = Hosts::new(&one_wait("[]"));
+    let way = Traffic::new(TCP, "192.0.2.1:4000", WEB);
+    hosts.send(way, SYN).unwrap();
+    hosts.cluster.apply(&one_wait("'10.0.0.1'")).unwrap();
+    assert_eq!(hosts.open(way).unwrap().tuple.source.ip().to_string(), "10.0.0.1");
+}
