@@ -418,3 +418,18 @@ fn a_closed_pipe_ends_a_command_quietly_and_keeps_the_exit_code_of_an_error() {
     let failed = Command::new(PROGRAM).args(["manual", "/dev/null/man"]).stderr(closed()).status();
     assert_eq!(failed.unwrap().code(), Some(1));
 }
+
+#[test]
+fn only_a_balancer_with_source_nat_may_have_one_interface() {
+    let text = &toml_blocks("one-interface.md")[0];
+    let config = NodeConfig::parse(text).unwrap();
+    assert_eq!(NodeConfig::parse(&config.to_text()).unwrap(), config);
+    for (old, new, said) in [
+        ("source_nat", "#", "a service without `source_nat`"),
+        ("\"eth0\"", "'eth0', outside = 'eth1'", "two interfaces"),
+        ("[chain]", "[router.outside]\naddresses = ['192.0.2.1/24']\n[chain]", "port.outside"),
+    ] {
+        let error = NodeConfig::parse(&text.replace(old, new)).unwrap_err().to_string();
+        assert!(error.contains(said), "{error}");
+    }
+}

@@ -33,8 +33,8 @@ pub(crate) const SEED: &str = "127.0.0.1:7001";
 /// The flags that lead a command to the first node.
 pub(crate) const TARGET: &str = "--node 127.0.0.1:7001 --cluster network";
 /// Leases that outlast the pauses of a busy host. When one lapses, commands find no owner.
-const LONG_LEASES: &str = "timing = { heartbeat-ms = 30, election-min-ms = 500, \
-                           election-max-ms = 700, lease-ms = 400 }";
+pub(crate) const LONG_LEASES: &str = "timing = { heartbeat-ms = 30, election-min-ms = 500, \
+                                      election-max-ms = 700, lease-ms = 400 }";
 /// For tests of leases and of failovers.
 pub(crate) const DEFAULT_TIMING: &str = "";
 /// Limit of waits and of sockets. Even on a busy host only a hang reaches it.

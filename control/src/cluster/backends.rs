@@ -36,7 +36,7 @@ pub struct ServiceStatus {
     /// The endpoint that clients connect to.
     #[schema(value_type = String)]
     pub address: SocketAddr,
-    /// `hash`, `client-address`, `client-host` or `least-connections`.
+    /// The method in its settings, such as `hash` or `round-robin`.
     pub method: &'static str,
     /// The kind of its health check, if it has one.
     pub check: Option<&'static str>,
@@ -55,6 +55,8 @@ pub struct BackendStatus {
     pub endpoint: SocketAddr,
     /// Its share of new connections. With 0 it drains.
     pub weight: u16,
+    /// Whether it gets new flows only while all other backends are down or drained.
+    pub backup: bool,
     /// The cluster's verdict.
     pub health: BackendHealth,
     /// Why it is down.
@@ -74,7 +76,7 @@ pub struct BackendStatus {
 pub enum BackendHealth {
     /// It passes its check.
     Up,
-    /// Most probers have seen it fail.
+    /// Most probers have seen it fail, or it starts down and has passed no probe yet.
     Down,
     /// The check has only begun, or no node can send its probes.
     Unknown,
@@ -157,19 +159,26 @@ impl Answers<'_> {
             || self.findings.iter().filter_map(|(node, all)| Some((*node, *all.get(&id)?)));
         let failures = || findings().filter_map(|(node, finding)| Some((node, finding.err()?)));
         let outage = self.verdicts.outage(service, backend);
+        let waits = self.verdicts.is_waiting(service, backend);
         let health = match outage {
             Some(_) => BackendHealth::Down,
+            None if waits => BackendHealth::Down,
             None if service.check.is_none() => BackendHealth::Unchecked,
             None if findings().any(|(_, finding)| finding.is_ok()) => BackendHealth::Up,
             None => BackendHealth::Unknown,
         };
         // The reason may have changed since the verdict.
         let newest = failures().map(|(_, failure)| failure).find(|failure| !failure.is_local());
+        let unproven = waits.then(|| match failures().next() {
+            Some((_, why)) => format!("no probe has passed yet: {why}"),
+            None => "no probe has passed yet".to_owned(),
+        });
         BackendStatus {
             endpoint: backend.endpoint,
             weight: backend.weight,
+            backup: backend.backup,
             health,
-            reason: outage.map(|outage| newest.unwrap_or(outage.reason).to_string()),
+            reason: outage.map(|outage| newest.unwrap_or(outage.reason).to_string()).or(unproven),
             down_since_s: outage.map(|outage| outage.since_s),
             connections: self.census.connections.of(id),
             failing_probes: failures().map(|(node, why)| (node.into(), why.to_string())).collect(),

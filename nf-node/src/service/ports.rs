@@ -94,6 +94,7 @@ pub(super) fn open_port(config: &NodeConfig) -> Result<Box<dyn Port>, NodeError>
 
 /// Opens at most `pipes` ports, at least one.
 fn open(config: &NodeConfig, pipes: usize) -> Result<Vec<Box<dyn Port>>, NodeError> {
+    let one_sided = config.router.as_ref().filter(|router| router.has_one_side());
     let (kind, inside, outside) = match &config.port {
         PortConfig::Shm { path, ring } => {
             let ring = *ring as usize;
@@ -105,6 +106,10 @@ fn open(config: &NodeConfig, pipes: usize) -> Result<Vec<Box<dyn Port>>, NodeErr
             let rule = SideRule::inside_hosts(config.chain.inside.clone());
             let port = open_capture(input, [inside_output, outside_output], rule)?;
             return Ok(vec![Box::new(port)]);
+        }
+        // XDP sockets would take the frames of the host too.
+        PortConfig::Auto { inside, outside } if one_sided.is_some() => {
+            (LinkKind::Packet, inside, outside)
         }
         PortConfig::Auto { inside, outside } => (LinkKind::Best, inside, outside),
         PortConfig::AfXdp { inside, outside } => (LinkKind::Xdp, inside, outside),
@@ -127,13 +132,18 @@ fn open(config: &NodeConfig, pipes: usize) -> Result<Vec<Box<dyn Port>>, NodeErr
         Some(layout) => layout.link_numbers().map(wanted).collect(),
         None => [Side::Inside, Side::Outside].map(|side| wanted(side.into())).into(),
     };
-    match LinkPort::open_wanted(kind, &interfaces, pipes) {
-        Ok(ports) => Ok(ports.into_iter().map(|port| Box::new(port) as _).collect()),
-        Err(error) => {
-            let key = if let LinkError::Interface { key, .. } = &error { key } else { "port" };
-            Err(NodeError::Port { key, reason: error.to_string() })
-        }
+    let ports = LinkPort::open_wanted(kind, &interfaces, pipes).map_err(|error| {
+        let key = if let LinkError::Interface { key, .. } = &error { key } else { "port" };
+        NodeError::Port { key, reason: error.to_string() }
+    })?;
+    // A configured Ethernet address may be that of the interface.
+    if one_sided.is_some_and(|it| it.inside.mac.or(it.inside.node_mac).is_none())
+        && let Some(Err(error)) =
+            ports[0].packet_sockets().map(|it| it.ignore_host(Side::Inside.into()))
+    {
+        return Err(NodeError::Port { key: "port.inside", reason: error.to_string() });
     }
+    Ok(ports.into_iter().map(|port| Box::new(port) as _).collect())
 }
 
 fn open_ring(path: &Path, ring: usize) -> Result<Box<dyn Port>, NodeError> {

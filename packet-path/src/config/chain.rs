@@ -53,6 +53,7 @@ mod error;
 mod extensions;
 pub(crate) mod nat_pools;
 mod rules;
+mod service;
 mod service_timeouts;
 mod sets;
 mod zones;
@@ -72,9 +73,10 @@ use crate::functions::nat::pcp::PcpConfig;
 use crate::nf::rules::Prefix;
 use crate::nf::timeouts::Timeouts;
 use crate::packet::nat64_prefix::Nat64Prefix;
+pub use crate::packet::proxy_header::ProxyVersion;
 pub use balancing::{BalancingMethod, CheckConfig, CheckKind, ProbeBytes, Statuses, WhenAllDown};
 use core::fmt;
-use core::net::{IpAddr, Ipv6Addr, SocketAddr};
+use core::net::{Ipv6Addr, SocketAddr};
 use core::str::FromStr;
 pub use error::ChainConfigError;
 pub use extensions::Extensions;
@@ -83,6 +85,7 @@ pub use nat_pools::{NatMapping, NatPoolConfig};
 use nearstate_store::limits::PORT_HOLD_DOWN_MS;
 use nearstate_store::pools::spec::BLOCKS_PER_ADDRESS;
 use serde::{Deserialize, Serialize};
+pub use service::{BackendConfig, ServiceConfig, ServiceProtocol};
 pub use service_timeouts::ServiceTimeoutConfig;
 pub use sets::{SetConfig, SetContent};
 pub use zones::{UplinkConfig, ZoneConfig, ZoneSide};
@@ -397,86 +400,6 @@ const fn table_size() -> u32 {
     TABLE_SIZE
 }
 
-/// A service of the load balancer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ServiceConfig {
-    /// The transport protocol.
-    pub protocol: ServiceProtocol,
-    /// The virtual endpoint, such as `203.0.113.80:443`.
-    pub address: SocketAddr,
-    /// The backends that serve it.
-    pub backends: Vec<BackendConfig>,
-    /// How a new flow gets its backend.
-    #[serde(default, skip_serializing_if = "BalancingMethod::is_default")]
-    pub method: BalancingMethod,
-    /// The health check of the backends.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub check: Option<CheckConfig>,
-    /// The addresses that backends see in place of the clients'. Without any they see the clients.
-    #[serde(default, deserialize_with = "branches::addresses")]
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub source_nat: Vec<IpAddr>,
-}
-
-impl ServiceConfig {
-    /// Creates a service with the defaults of all other keys.
-    #[must_use]
-    pub fn new(
-        protocol: ServiceProtocol,
-        address: SocketAddr,
-        backends: Vec<BackendConfig>,
-    ) -> Self {
-        let (method, check, source_nat) = Default::default();
-        Self { protocol, address, backends, method, check, source_nat }
-    }
-}
-
-/// The protocol of a service.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum ServiceProtocol {
-    /// TCP.
-    Tcp,
-    /// UDP.
-    Udp,
-}
-
-impl ServiceProtocol {
-    /// Returns the name in configurations.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Tcp => "tcp",
-            Self::Udp => "udp",
-        }
-    }
-
-    /// Returns the IP protocol number.
-    #[must_use]
-    pub const fn number(self) -> u8 {
-        match self {
-            Self::Tcp => 6,
-            Self::Udp => 17,
-        }
-    }
-}
-
-/// A backend of a service.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct BackendConfig {
-    /// The endpoint that the backend listens on.
-    pub endpoint: SocketAddr,
-    /// The backend's weight relative to the others. 0 drains it.
-    #[serde(default = "weight")]
-    pub weight: u16,
-}
-
-const fn weight() -> u16 {
-    1
-}
-
 impl ChainConfig {
     /// Returns a chain of these functions with the settings of the demo:
     ///
@@ -551,8 +474,7 @@ fn demo_prefix() -> Nat64Prefix {
 }
 
 fn demo_balancer() -> LoadBalancerConfig {
-    let backend =
-        |last| BackendConfig { endpoint: SocketAddr::from(([10, 0, 1, last], 8080)), weight: 1 };
+    let backend = |last| BackendConfig::new(SocketAddr::from(([10, 0, 1, last], 8080)), 1);
     let service = ServiceConfig::new(
         ServiceProtocol::Tcp,
         SocketAddr::from(([203, 0, 113, 80], 80)),

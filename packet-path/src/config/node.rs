@@ -107,6 +107,7 @@ pub enum PortConfig {
         /// The interface to the inside hosts.
         inside: String,
         /// The interface to the outside.
+        #[serde(default)]
         outside: String,
     },
     /// Two network interfaces with AF_XDP. The node does not start if that does not work.
@@ -114,6 +115,7 @@ pub enum PortConfig {
         /// The interface to the inside hosts.
         inside: String,
         /// The interface to the outside.
+        #[serde(default)]
         outside: String,
     },
     /// Two network interfaces with packet sockets.
@@ -121,6 +123,7 @@ pub enum PortConfig {
         /// The interface to the inside hosts.
         inside: String,
         /// The interface to the outside.
+        #[serde(default)]
         outside: String,
     },
     /// Two DPDK devices.
@@ -130,6 +133,7 @@ pub enum PortConfig {
         /// The name of the device to the inside hosts.
         inside: String,
         /// The name of the device to the outside.
+        #[serde(default)]
         outside: String,
     },
     /// Two TAP interfaces. The node creates them.
@@ -137,6 +141,7 @@ pub enum PortConfig {
         /// The name of the interface to the inside hosts.
         inside: String,
         /// The name of the interface to the outside.
+        #[serde(default)]
         outside: String,
     },
 }
@@ -327,6 +332,16 @@ impl NodeConfig {
         if let Start::Form { slots: slots @ UNSET_SLOTS, shards, .. } = &mut config.start {
             *slots = config.chain.suitable_slots(*shards);
         }
+        if let PortConfig::Auto { inside, outside }
+        | PortConfig::AfXdp { inside, outside }
+        | PortConfig::AfPacket { inside, outside }
+        | PortConfig::Tap { inside, outside }
+        | PortConfig::Dpdk { inside, outside, .. } = &mut config.port
+            && outside.is_empty()
+            && config.router.as_ref().is_some_and(RouterConfig::has_one_side)
+        {
+            outside.clone_from(inside);
+        }
         config.check()?;
         Ok(config)
     }
@@ -471,7 +486,17 @@ impl NodeConfig {
 
     pub(super) fn check_interfaces(&self) -> Result<(), NodeConfigError> {
         let has_vlans = self.router.as_ref().is_some_and(|it| it.inside.vlan != it.outside.vlan);
+        let has_one_side = self.router.as_ref().is_some_and(RouterConfig::has_one_side);
         match self.port_names() {
+            Some(PortNames { inside, outside }) if has_one_side && inside == outside => Ok(()),
+            Some(_) if has_one_side => {
+                Err(range("router.outside", &"missing", "there if the port has two interfaces"))
+            }
+            Some(PortNames { outside: "", .. }) => Err(range(
+                "port.outside",
+                &"missing",
+                "the interface to the outside, unless [router] has only an inside",
+            )),
             Some(PortNames { inside, outside }) if inside == outside && !has_vlans => Err(range(
                 "port.outside",
                 &outside,

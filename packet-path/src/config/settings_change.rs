@@ -408,11 +408,20 @@ fn backends(service: SocketAddr, old: &[BackendConfig], new: &[BackendConfig]) -
     };
     let added = new.iter().filter(|one| !has(old, one)).count();
     let gone = old.iter().filter(|one| !has(new, one)).count();
-    let weighed = new.iter().filter(|one| has(old, one) && !old.contains(one)).count();
+    let changed = |differs: fn(&BackendConfig, &BackendConfig) -> bool| {
+        let is_changed = |one: &&BackendConfig| {
+            old.iter().any(|it| it.endpoint == one.endpoint && differs(it, one))
+        };
+        new.iter().filter(is_changed).count()
+    };
+    let weighed = changed(|old, new| old.weight != new.weight);
     let mut lines = vec![format!(
         "backends of {service}: {added} new, {gone} gone, {weighed} with another weight; new flows \
          choose among them"
     )];
+    if let count @ 1.. = changed(|old, new| *new != BackendConfig { weight: new.weight, ..*old }) {
+        lines.push(format!("backends of {service}: {count} with another `backup` or `check_port`"));
+    }
     if gone > 0 {
         lines.push(
             "WARNING: open flows of backends that are gone are cut; to let them end first, set the \

@@ -22,6 +22,8 @@ pub mod parsed;
 pub mod plain;
 pub mod prefix;
 pub(crate) mod prefix_ranges;
+#[doc(hidden)]
+pub mod proxy_header;
 mod quote;
 pub(crate) mod reset;
 pub mod rewrite;

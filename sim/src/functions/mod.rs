@@ -11,6 +11,7 @@ mod ftp;
 mod guards;
 mod hosts;
 mod meter;
+mod proxy;
 mod rate_limiter;
 mod rules;
 mod signatures;
@@ -33,6 +34,7 @@ const SCENARIOS: &[FunctionScenario] = &[
     FunctionScenario::of::<guards::Guarded>("limits"),
     FunctionScenario::of::<balancer::Balanced>("load-balancer"),
     FunctionScenario::of::<meter::Metered>("meter"),
+    FunctionScenario::of::<proxy::Proxied>("proxy"),
     FunctionScenario::of::<rate_limiter::Limited>("rate-limiter"),
     FunctionScenario::of::<rules::Listed>("rules"),
     FunctionScenario::of::<connections::Short<true>>("server-nat"),

@@ -181,7 +181,7 @@ fn serve_streams(config: &mut ChainConfig) {
     if let (Some(firewall), Some(balancer)) = (&mut config.firewall, &mut config.load_balancer) {
         let allow = |to: SocketAddr| format!("allow in udp to {}", to.ip());
         firewall.rules.extend([address, endpoint].map(allow));
-        let backends = vec![BackendConfig { endpoint, weight: 1 }];
+        let backends = vec![BackendConfig::new(endpoint, 1)];
         balancer.service.push(ServiceConfig::new(ServiceProtocol::Udp, address, backends));
     }
 }
@@ -195,7 +195,7 @@ fn prepare(topology: Topology, first: &ChainConfig) -> Vec<String> {
         if let Some(LoadBalancerConfig { service, .. }) = &mut config.load_balancer {
             let endpoint = SocketAddr::from(([10, 0, 1, 99], 8080));
             service[0].backends[0].weight = old;
-            service[0].backends.push(BackendConfig { endpoint, weight: new });
+            service[0].backends.push(BackendConfig::new(endpoint, new));
         }
         config
     };

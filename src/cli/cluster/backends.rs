@@ -129,6 +129,7 @@ fn service_text(report: &BackendsReport, service: &ServiceStatus) -> String {
         if let Some(since_s) = backend.down_since_s {
             health += &format!(" for {}", span((wall_ms() / 1000).saturating_sub(since_s) * 1000));
         }
+        health.extend(backend.backup.then_some(", backup"));
         health.extend(report.drain_of(backend).map(|drain| format!(", {drain}")));
         let connections = grouped(backend.connections.into());
         let cells =

@@ -3,6 +3,7 @@
 mod attachments;
 mod bgp;
 mod edge;
+mod one_interface;
 mod tenants;
 mod trunk;
 mod zones;

@@ -38,6 +38,7 @@ fn service(report: &BackendsReport, service: &ServiceStatus, now_ms: u64) -> Mar
                 th scope="row" { (backend.endpoint) }
                 td {
                     (badge(tone(backend), backend.health.name()))
+                    @if backend.backup { " " (badge(Tone::Info, "backup")) }
                     @if let Some(drain) = report.drain_of(backend) {
                         " " (badge(Tone::Info, drain))
                     }

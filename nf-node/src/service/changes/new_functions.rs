@@ -3,7 +3,7 @@
 //! The cluster's level vouches for the shipped functions. For other ones, each member is asked.
 
 use crate::chain::{Chain, Function};
-use crate::config::chain::{BalancingMethod, ChainConfig};
+use crate::config::chain::{ChainConfig, ServiceConfig};
 use crate::functions::SHIPPED;
 use crate::service::messages::live::{LiveAnswer, LiveQuestion};
 use crate::service::messages::refusal::Refusal;
@@ -42,13 +42,11 @@ pub(crate) fn lacks_level(novelty: &str, needed: u32, level: u32) -> String {
 
 /// Returns the first feature of a chain that only a cluster of level 3 can have.
 pub(crate) fn needs_level_3(config: &ChainConfig, chain: &Chain) -> Option<&'static str> {
-    let by_host = config.services().iter().any(|it| it.method == BalancingMethod::ClientHost);
     let shares = |function: &Function| match function {
         Function::Nat44(nat) => nat.static_map().has_shared_ends(),
         _ => false,
     };
     let features = [
-        ("the method client-host", by_host),
         ("a mapping for each connection", config.maps_connections()),
         ("`service_timeout`", !config.service_timeouts.is_empty()),
         ("a named pool", config.nat.iter().any(|nat| !nat.pools.is_empty())),
@@ -56,7 +54,8 @@ pub(crate) fn needs_level_3(config: &ChainConfig, chain: &Chain) -> Option<&'sta
         ("a lifetime below that of its RFC", config.timeouts.below_rfcs().next().is_some()),
         ("a second forward to one inside endpoint", chain.built_in().iter().any(shares)),
     ];
-    features.into_iter().find_map(|(feature, is_used)| is_used.then_some(feature))
+    let of_services = config.services().iter().find_map(ServiceConfig::needs_level_3);
+    of_services.or(features.into_iter().find_map(|(feature, is_used)| is_used.then_some(feature)))
 }
 
 /// Returns the functions that a change adds, except the shipped ones.

@@ -12,6 +12,9 @@ use core::net::{IpAddr, Ipv4Addr};
 use std::collections::BTreeSet;
 
 pub(super) fn check(layout: &Layout, old: &ChainConfig, new: &ChainConfig) -> Result<(), Refusal> {
+    if let Some(setting) = new.needs_two_sides().filter(|_| layout.has_one_side) {
+        return Err(Refusal::for_good(format!("{setting} needs nodes with [router.outside]")));
+    }
     let [had, has] = [old, new].map(addresses_in);
     let has_in = |all, address: &IpAddr| covers(all, &Prefix::alone(*address));
     let is_taken = |address: &IpAddr| has_in(&has, address) && !has_in(&had, address);

@@ -116,7 +116,7 @@ pub(super) fn obstacle_on_links(
         let has_failed = gateway.has_bfd && gateway.status.bfd() == BfdStanding::Down;
         !gateway.status.is_silent() && !has_failed && link.is_some_and(|link| !link.is_down)
     };
-    [Side::Outside, Side::Inside].into_iter().find_map(|side| {
+    [Side::Outside, Side::Inside].into_iter().skip(layout.has_one_side.into()).find_map(|side| {
         let mut own = layout.attachments().filter(|it| topology.side_of(&it.zone) == Some(side));
         if own.all(|attachment| layout.board.link(attachment.link).is_down) {
             return Some(Obstacle::LinksDown(side));

@@ -1,6 +1,7 @@
 //! How a service of the load balancer chooses its backends, and how it checks them.
 
-use super::{ChainConfig, LoadBalancerConfig, ServiceConfig};
+use super::service::is_default;
+use super::{ChainConfig, LoadBalancerConfig, ProxyVersion, ServiceConfig};
 use crate::duration;
 use core::fmt;
 use core::net::SocketAddr;
@@ -50,6 +51,10 @@ words! {
         LeastConnections = "least-connections",
         /// As `client-address`, and services with the same hosts give a client the same one.
         ClientHost = "client-host",
+        /// The backends take turns, each as often as its weight says.
+        RoundRobin = "round-robin",
+        /// They take turns with each UDP datagram, also within a flow.
+        EachDatagram = "each-datagram",
     }
 }
 
@@ -70,7 +75,7 @@ words! {
         Tcp = "tcp",
         /// Complete a TLS handshake, with any certificate.
         Tls = "tls",
-        /// Answer a GET request with an expected status.
+        /// Answer a request with an expected status.
         Http = "http",
         /// Do the same over TLS.
         Https = "https",
@@ -107,9 +112,9 @@ pub struct CheckConfig {
     pub host: Option<String>,
     /// The HTTP statuses that pass; 200 to 399 without this key.
     pub status: Option<Statuses>,
-    /// The content of a datagram.
+    /// What the probe sends: a datagram, the beginning of a connection, or an HTTP body.
     pub send: Option<ProbeBytes>,
-    /// What the answer to a datagram must contain.
+    /// What the answer must contain. For HTTP, that is its body.
     pub expect: Option<ProbeBytes>,
     /// Whether open TCP connections stay at a backend that is down, and get no reset.
     #[serde(default)]
@@ -117,6 +122,37 @@ pub struct CheckConfig {
     /// What the service does while all its backends are down.
     #[serde(default)]
     pub when_all_down: WhenAllDown,
+    /// Whether a new backend gets no flows until it has passed a probe.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub starts_down: bool,
+    /// The method of an HTTP request; GET without this key.
+    pub method: Option<String>,
+    /// Further lines of an HTTP request, each as `Name: value`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub headers: Vec<String>,
+    /// The version of a PROXY header. Probes of a backend's own port have that of the service.
+    pub proxy_protocol: Option<ProxyVersion>,
+}
+
+impl CheckConfig {
+    pub(super) fn needs_level_3(&self) -> Option<&'static str> {
+        let has_bytes = self.send.is_some() || self.expect.is_some();
+        let keys = [
+            ("`starts_down`", self.starts_down),
+            ("`check.method`", self.method.is_some()),
+            ("`check.headers`", !self.headers.is_empty()),
+            ("`check.proxy_protocol`", self.proxy_protocol.is_some()),
+            ("`send` or `expect` over TCP", has_bytes && self.kind != CheckKind::Udp),
+        ];
+        keys.into_iter().find_map(|(key, is_used)| is_used.then_some(key))
+    }
+
+    /// Reads one line of `headers`.
+    #[doc(hidden)]
+    pub fn header(line: &str) -> Option<(http::HeaderName, http::HeaderValue)> {
+        let (name, value) = line.split_once(':')?;
+        Some((name.trim().parse().ok()?, value.trim().parse().ok()?))
+    }
 }
 
 const fn number<const N: u32>() -> u32 {
@@ -167,7 +203,7 @@ impl<'de> Deserialize<'de> for Statuses {
     }
 }
 
-/// Bytes of a datagram: a text, or `hex:` and two digits for each byte.
+/// Bytes of a probe: a text, or `hex:` and two digits for each byte.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct ProbeBytes(#[doc(hidden)] pub Vec<u8>);
@@ -216,8 +252,10 @@ impl ChainConfig {
     pub fn contacted_servers(&self) -> impl Iterator<Item = Endpoint> {
         let checked = self.services().iter().filter_map(|it| Some((it, it.check.as_ref()?)));
         checked.flat_map(|(service, check)| {
-            let ends = service.backends.iter().map(|backend| backend.endpoint);
-            ends.map(|it| Endpoint::new(it.ip(), check.port.unwrap_or(it.port())))
+            service.backends.iter().map(|it| {
+                let port = it.check_port.or(check.port).unwrap_or(it.endpoint.port());
+                Endpoint::new(it.endpoint.ip(), port)
+            })
         })
     }
 }
@@ -234,17 +272,33 @@ impl LoadBalancerConfig {
 }
 
 impl ServiceConfig {
-    /// Explains a change of the method or the check to operators.
+    /// Explains changes of the method, the check and similar keys to operators.
     pub(crate) fn effects_on_choices(&self, old: &Self) -> impl Iterator<Item = String> {
         let Self { address, method, .. } = self;
         let method = (*method != old.method).then(|| {
-            format!("method of {address}: {}; open flows keep their backends", method.name())
+            let spreads = [*method, old.method].contains(&BalancingMethod::EachDatagram);
+            let effect = if spreads { "follow it too" } else { "keep their backends" };
+            format!("method of {address}: {}; open flows {effect}", method.name())
         });
         let check = match (&old.check, &self.check) {
+            _ if self.starts_down() && !old.starts_down() => {
+                Some("backends get new flows once they pass a probe; open flows go on")
+            }
             (None, Some(_)) => Some("added; backends count as up until they fail it"),
             (Some(_), None) => Some("removed; all backends count as up"),
             (old, new) => (old != new).then_some("changed; verdicts stay until it finds others"),
         };
-        method.into_iter().chain(check.map(|effect| format!("check of {address}: {effect}")))
+        let keys = [
+            ("proxy_protocol", self.proxy_protocol != old.proxy_protocol),
+            ("retries", self.retries != old.retries),
+            ("all_backups", self.all_backups != old.all_backups),
+            ("slow_start_s", self.slow_start_s != old.slow_start_s),
+            ("affinity_s", self.affinity_s != old.affinity_s),
+        ];
+        let changed = keys.into_iter().filter(|(_, is_changed)| *is_changed);
+        let check = check.map(|effect| format!("check of {address}: {effect}"));
+        let others =
+            changed.map(move |(key, _)| format!("{key} of {address}: new flows follow it"));
+        method.into_iter().chain(check).chain(others)
     }
 }

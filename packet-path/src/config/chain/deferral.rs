@@ -25,6 +25,8 @@ impl ChainConfig {
                 "a backend of several services",
                 self.load_balancer.iter().any(|it| !it.shared_backends().is_empty()),
             ),
+            ("`retries`", self.services().iter().any(|it| it.retries > 0)),
+            ("`proxy_protocol`", self.services().iter().any(|it| it.proxy_protocol.is_some())),
             ("`feedback`", names.contains(&"feedback")),
             ("a function of another program", !names.iter().copied().all(registry::is_shipped)),
         ];

@@ -96,6 +96,11 @@ impl NodeConfig {
     pub(in crate::config) fn check_router(&self) -> Result<(), NodeConfigError> {
         if let Some(router) = &self.router {
             router.check_attachments(self.port_names())?;
+            if router.has_one_side()
+                && let Some(setting) = self.chain.needs_two_sides()
+            {
+                return Err(range("router.outside", &"missing", &format!("there for {setting}")));
+            }
             router.check()?;
             router.check_sessions()?;
         } else if !self.chain.zones.is_empty() {
@@ -175,6 +180,9 @@ impl RouterConfig {
                 let expected = "`inside`, `outside`, or the name of a [[chain.zone]]";
                 return Err(attachment.wrong("zone", &format!("{zone:?}"), expected));
             }
+            if self.has_one_side() && zone != INSIDE {
+                return Err(attachment.wrong("zone", &zone, "`inside` without [router.outside]"));
+            }
             if interface.is_empty() {
                 return missing("interface", "the name of an interface, `inside` or `outside`");
             }
@@ -189,7 +197,7 @@ impl RouterConfig {
     fn check_links(&self, port: Option<PortNames<'_>>) -> Result<(), NodeConfigError> {
         let mut tags = BTreeMap::new();
         let mut macs: BTreeMap<LinkName<'_>, [Option<MacAddress>; 2]> = BTreeMap::new();
-        for attachment in self.named() {
+        for attachment in self.named().filter(|it| it.name != OUTSIDE || !self.has_one_side()) {
             let link = attachment.link(port);
             let config = attachment.config;
             if let (LinkName::Further(name), None) = (link, port) {

@@ -44,7 +44,8 @@ const _: () = assert!(MTU_MAX < FRAME_BYTES && MTU_MIN < MTU_MAX);
 pub struct RouterConfig {
     /// The side of the inside hosts.
     pub inside: RouterSide,
-    /// The side of the outside.
+    /// The side of the outside. Without it, clients reach a balancer by the inside.
+    #[serde(default, skip_serializing_if = "RouterSide::is_absent")]
     pub outside: RouterSide,
     /// Whether the router lowers the segment size of new TCP connections to fit the smaller link.
     #[serde(default = "yes", skip_serializing_if = "is_yes")]
@@ -235,13 +236,21 @@ impl RouterConfig {
         self.side(side).mac.unwrap_or_else(derived)
     }
 
+    /// Whether the router has no outside.
+    #[doc(hidden)]
+    pub fn has_one_side(&self) -> bool {
+        self.outside.is_absent()
+    }
+
     /// Checks the configuration.
     ///
     /// # Errors
     /// Returns the first error in it.
     pub fn check(&self) -> Result<(), RouterConfigError> {
         self.inside.check("inside")?;
-        self.outside.check("outside")?;
+        if !self.has_one_side() {
+            self.outside.check("outside")?;
+        }
         self.attachments.iter().try_for_each(|further| further.check("attachment"))
     }
 }
@@ -268,6 +277,10 @@ fn link_name(cluster: &str, side: Side) -> String {
 }
 
 impl RouterSide {
+    fn is_absent(&self) -> bool {
+        *self == Self::default()
+    }
+
     fn check(&self, side: &'static str) -> Result<(), RouterConfigError> {
         if self.addresses.is_empty() {
             return Err(RouterConfigError::NoAddress(side));

@@ -108,7 +108,8 @@ impl TenantFile {
     #[doc(hidden)]
     pub fn ability_of_level_3(&self) -> Option<&'static str> {
         let has_checks = self.chain.services().iter().any(|it| it.check.is_some());
-        has_checks.then_some("a health check of a tenant")
+        let of_router = self.router.one_interface.then_some("`one-interface`");
+        has_checks.then_some("a health check of a tenant").or(of_router)
     }
 }
 

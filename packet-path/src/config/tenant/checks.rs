@@ -79,6 +79,13 @@ impl TenantFile {
             format!("stands more than {ATTACHMENTS_MAX} times")
         })?;
         let router = self.router();
+        let outside = self.router.outside.as_ref().map(|_| "[router.outside]");
+        let conflict = outside.or(self.is_customer().then_some("[vpn] or [[peer]]"));
+        if self.router.one_interface
+            && let Some(setting) = conflict.or(self.chain.needs_two_sides())
+        {
+            return Err(TenantError::at("router.one-interface", format!("excludes {setting}")));
+        }
         for (at, Named { name, config, .. }) in router.named().enumerate() {
             let table = match at {
                 1 if self.router.outside.is_none() => continue,

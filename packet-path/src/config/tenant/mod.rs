@@ -57,7 +57,7 @@ const TENANT_TABLES: &[Table] = &[
         ],
     ),
     ("quota", &["entries", "ports", "packets_per_s", "new_flows_per_s", "stream_bytes"]),
-    ("router", &["inside", "outside", "clamp-mss", "attachment"]),
+    ("router", &["inside", "outside", "one-interface", "clamp-mss", "attachment"]),
     VPN_TABLE,
     PEER_TABLE,
     filters::ACCESS_LIST_TABLE,
@@ -144,6 +144,9 @@ struct TenantRouter {
     inside: RouterSide,
     /// Without it the tenant uses the outside of the nodes.
     outside: Option<RouterSide>,
+    /// Whether the tenant has no outside at all, and its clients come by the inside.
+    #[serde(default)]
+    one_interface: bool,
     clamp_mss: Option<bool>,
     #[serde(default, rename = "attachment")]
     attachments: Vec<RouterSide>,
@@ -224,8 +227,9 @@ impl TenantFile {
     /// Returns the router. On the shared outside it has a side without a VLAN, which no frame uses.
     #[must_use]
     pub fn router(&self) -> RouterConfig {
-        let TenantRouter { inside, outside, clamp_mss, attachments } = self.router.clone();
-        let addresses = "169.254.0.1/32".parse().into_iter().collect();
+        let TenantRouter { inside, outside, one_interface, clamp_mss, attachments } =
+            self.router.clone();
+        let addresses = "169.254.0.1/32".parse().into_iter().filter(|_| !one_interface).collect();
         let outside = outside.unwrap_or(RouterSide { addresses, ..RouterSide::default() });
         let (bgp, bfd) = Default::default();
         RouterConfig { inside, outside, clamp_mss: clamp_mss != Some(false), attachments, bgp, bfd }
@@ -257,7 +261,9 @@ impl TenantFile {
 
     pub(crate) fn has_outside(&self) -> bool {
         let is_outside = |it: &RouterSide| it.zone.as_deref() == Some(OUTSIDE);
-        self.router.outside.is_some() || self.router.attachments.iter().any(is_outside)
+        self.router.one_interface
+            || self.router.outside.is_some()
+            || self.router.attachments.iter().any(is_outside)
     }
 
     /// Returns what the operator allows by this file.

@@ -87,9 +87,12 @@ impl Streak {
     /// Adds a probe. Returns its result once the streak is as long as `rise` or `fall`.
     pub fn add(&mut self, probe: Finding, check: &CheckConfig) -> Option<Finding> {
         let class = |probe: Finding| probe.map_err(ProbeFailure::is_local);
+        // Nothing speaks against a backend that waits, and passes its very first probe.
+        let is_first_pass = self.last.is_none() && probe.is_ok() && check.starts_down;
         let goes_on = self.last.replace(probe).map(class) == Some(class(probe));
         self.length = if goes_on { self.length.saturating_add(1) } else { 1 };
-        (self.length >= if probe.is_ok() { check.rise } else { check.fall }).then_some(probe)
+        let needed = if probe.is_ok() { check.rise } else { check.fall };
+        (is_first_pass || self.length >= needed).then_some(probe)
     }
 }
 

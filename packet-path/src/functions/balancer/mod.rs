@@ -4,6 +4,7 @@
 //! a method or shared backends, and writes the same entries. So open flows stay in the flow cache
 //! and in the kernel. The node's `service/features/balancer` probes the backends.
 
+mod affinity;
 pub(crate) mod balanced_life;
 mod choice;
 pub mod connections;
@@ -12,8 +13,11 @@ pub mod hairpin;
 pub mod load_balancer;
 pub mod maglev;
 pub mod outages;
+mod policy;
 mod selector;
 mod settings;
+#[doc(hidden)]
+pub mod slow_start;
 pub(super) mod source_nat;
 #[cfg(test)]
 mod tests;
@@ -32,6 +36,12 @@ pub(super) const BACKEND_TAKEN: Term = Term::new(
     "The client's address and port have a flow to the same backend through another service.",
 );
 
+const BACKEND_REFUSED: Term = Term::new(
+    "backend-refused",
+    "A backend has refused a SYN. The client gets no reset, and its next SYN another backend.",
+);
+const RETRIES: Term = Term::new("backend-retries", "Repeated SYNs that got another backend.");
+
 pub(super) static SELECTOR: Definition = Definition::new(
     "backend-choice",
     "Chooses backends by their health, their connections, or the client's address.",
@@ -39,7 +49,9 @@ pub(super) static SELECTOR: Definition = Definition::new(
 )
 .in_phase(Phase::Rules)
 .part_of("load-balancer")
-.reasons(&[BACKEND_DOWN, SERVICE_DOWN, BACKEND_TAKEN])
+.states(&[affinity::AFFINITY])
+.counters(&[RETRIES])
+.reasons(&[BACKEND_DOWN, SERVICE_DOWN, BACKEND_TAKEN, BACKEND_REFUSED])
 .losses(&[
     Loss::of_node("no verdict on a backend; another node takes over its probes"),
     Loss::new("the system shard's majority", "verdicts on backends stay as they are"),

@@ -40,7 +40,9 @@ impl Outages {
                     _ => {}
                 }
             }
-            if verdicts.are_all_down(service) {
+            // Each start of a service with `starts_down` would log an error otherwise.
+            let waits = service.backends.iter().any(|it| verdicts.is_waiting(service, it));
+            if verdicts.are_all_down(service) && !waits {
                 let name = format!("{} {}", service.protocol.name(), service.address);
                 if !before.services.contains(&name) {
                     news.push(News::AllDown(name.clone(), check.when_all_down));

@@ -1,28 +1,39 @@
-//! Checks the health checks in the settings.
+//! Checks the options of services and of their health checks.
 
-use crate::config::chain::{CheckConfig, CheckKind, ServiceConfig};
+use crate::config::chain::{
+    BalancingMethod, ChainConfig, CheckConfig, CheckKind, ServiceConfig, ServiceProtocol,
+    WhenAllDown,
+};
 use crate::extension::SettingsError;
+use core::ops::RangeInclusive;
+use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::uri::PathAndQuery;
 use rustls_pki_types::ServerName;
 
 /// Most checked backends of all services. Each needs a record of the cluster while it is down.
 pub(super) const CHECKED_MAX: usize = 1024;
-/// Most bytes of a path or a datagram.
+const RETRIES_MAX: u32 = 10;
+const SLOW_START_MAX_S: u32 = 3600;
+const AFFINITY_MAX_S: u32 = 86_400;
+/// Most bytes of a path, of all headers, and of what a probe sends or expects.
 const TEXT_BYTES_MAX: usize = 1200;
 
-/// A key of a check, and what is wrong with it.
+/// A key, and what is wrong with it.
 struct Fault {
     key: &'static str,
     message: String,
 }
 
-pub(super) fn check(services: &[ServiceConfig]) -> Result<(), SettingsError> {
+pub(super) fn check(chain: &ChainConfig) -> Result<(), SettingsError> {
     let mut checked = 0;
-    for (number, service) in services.iter().enumerate() {
+    for (number, service) in chain.services().iter().enumerate() {
+        if let Some(Fault { key, message }) = bad_option(service, chain) {
+            return Err(SettingsError::new(format!("service.{number}.{key}"), message));
+        }
         let Some(check) = &service.check else { continue };
         let table = format!("service.{number}.check");
         let fault = foreign_key(check).or_else(|| bad_number(check)).or_else(|| bad_text(check));
-        if let Some(Fault { key, message }) = fault {
+        if let Some(Fault { key, message }) = fault.or_else(|| bad_request(check)) {
             return Err(SettingsError::new(format!("{table}.{key}"), message));
         }
         checked += service.backends.len();
@@ -34,14 +45,87 @@ pub(super) fn check(services: &[ServiceConfig]) -> Result<(), SettingsError> {
     Ok(())
 }
 
+fn bad_option(service: &ServiceConfig, chain: &ChainConfig) -> Option<Fault> {
+    let is_udp = service.protocol == ServiceProtocol::Udp;
+    let spreads = service.method == BalancingMethod::EachDatagram;
+    let has_header = service.proxy_protocol.is_some();
+    let shares_backends = || {
+        let mut shared = chain.load_balancer.iter().flat_map(|it| it.shared_backends());
+        shared.any(|(protocol, end)| {
+            protocol == service.protocol.number()
+                && service.backends.iter().any(|it| it.endpoint == end)
+        })
+    };
+    let follows_numbers = || {
+        chain.firewall.iter().any(|it| it.tcp_window.is_some())
+            || chain.function_names().iter().any(|it| ["ips", "reassembly"].contains(it))
+    };
+    let mut ports = service.backends.iter().filter_map(|it| it.check_port);
+    let uses_all = service.check.iter().any(|it| it.when_all_down == WhenAllDown::UseAll);
+    let conflict = first_conflict([
+        ("retries", is_udp && service.retries > 0, "only TCP has it: remove it"),
+        ("proxy_protocol", is_udp && has_header, "only TCP has it: remove it"),
+        ("proxy_protocol", has_header && service.source_nat.is_empty(), "it needs `source_nat`"),
+        (
+            "proxy_protocol",
+            has_header && follows_numbers(),
+            "it changes the numbers that `tcp_window`, `ips` and `reassembly` check: remove one",
+        ),
+        ("method", spreads && !is_udp, "only UDP has datagrams: use \"round-robin\""),
+        ("method", spreads && shares_backends(), "it needs backends that no other service has"),
+        ("affinity_s", spreads && service.affinity_s > 0, "the method excludes it: remove it"),
+        (
+            "slow_start_s",
+            service.slow_start_s > 0 && service.method.keeps_clients(),
+            "nodes would give a client different backends: use another method with `affinity_s`",
+        ),
+        (
+            "backends",
+            ports.any(|port| port == 0 || service.check.is_none()),
+            "`check_port` needs a port from 1 on, and a `check` of the service",
+        ),
+        (
+            "check.starts_down",
+            service.starts_down() && uses_all,
+            "add when_all_down = \"reject\", or clients reach backends that never passed a probe",
+        ),
+    ]);
+    conflict.or(first_beyond([
+        ("retries", service.retries.into(), 0..=RETRIES_MAX),
+        ("slow_start_s", service.slow_start_s, 0..=SLOW_START_MAX_S),
+        ("affinity_s", service.affinity_s, 0..=AFFINITY_MAX_S),
+    ]))
+}
+
+fn first_conflict<const N: usize>(all: [(&'static str, bool, &str); N]) -> Option<Fault> {
+    let (key, _, message) = all.into_iter().find(|(_, applies, _)| *applies)?;
+    Some(Fault { key, message: message.to_owned() })
+}
+
+fn bad_request(check: &CheckConfig) -> Option<Fault> {
+    let method = check.method.as_deref().unwrap_or("GET");
+    let is_method = (1..=32).contains(&method.len())
+        && method.bytes().all(|it| it.is_ascii_uppercase())
+        && method != "CONNECT";
+    let mut names = check.headers.iter().map(|line| Some(CheckConfig::header(line)?.0));
+    let is_framing = |name| name == CONTENT_LENGTH || name == TRANSFER_ENCODING;
+    first_conflict([
+        ("method", !is_method, "write an HTTP method in capitals, such as \"OPTIONS\""),
+        ("expect", method == "HEAD" && check.expect.is_some(), "HEAD gets no body: use GET"),
+        ("headers", names.clone().any(|it| it.is_none()), "write each as \"Name: value\""),
+        ("headers", names.any(|it| it.is_some_and(is_framing)), "the probe sets the length itself"),
+    ])
+}
+
 fn foreign_key(check: &CheckConfig) -> Option<Fault> {
-    use CheckKind::{Http, Https, Tls, Udp};
-    let keys: [(_, _, &[CheckKind]); 5] = [
+    use CheckKind::{Http, Https, Tcp, Tls};
+    let keys: [(_, _, &[CheckKind]); 6] = [
         ("path", check.path.is_some(), &[Http, Https]),
         ("status", check.status.is_some(), &[Http, Https]),
         ("host", check.host.is_some(), &[Http, Https, Tls]),
-        ("send", check.send.is_some(), &[Udp]),
-        ("expect", check.expect.is_some(), &[Udp]),
+        ("method", check.method.is_some(), &[Http, Https]),
+        ("headers", !check.headers.is_empty(), &[Http, Https]),
+        ("proxy_protocol", check.proxy_protocol.is_some(), &[Tcp, Tls, Http, Https]),
     ];
     let (key, _, kinds) =
         keys.into_iter().find(|(_, is_set, kinds)| *is_set && !kinds.contains(&check.kind))?;
@@ -52,13 +136,18 @@ fn foreign_key(check: &CheckConfig) -> Option<Fault> {
 }
 
 fn bad_number(check: &CheckConfig) -> Option<Fault> {
-    let numbers = [
+    first_beyond([
         ("interval_ms", check.interval_ms, 100..=3_600_000),
         ("timeout_ms", check.timeout_ms, 10..=60_000),
         ("rise", check.rise, 1..=100),
         ("fall", check.fall, 1..=100),
         ("port", check.port.map_or(1, u32::from), 1..=65_535),
-    ];
+    ])
+}
+
+fn first_beyond<const N: usize>(
+    numbers: [(&'static str, u32, RangeInclusive<u32>); N],
+) -> Option<Fault> {
     let (key, found, range) =
         numbers.into_iter().find(|(_, found, range)| !range.contains(found))?;
     Some(Fault {
@@ -71,7 +160,8 @@ fn bad_text(check: &CheckConfig) -> Option<Fault> {
     let path = check.path.as_deref().unwrap_or("/");
     let [send, expect] =
         [&check.send, &check.expect].map(|bytes| bytes.as_ref().map_or(0, |bytes| bytes.0.len()));
-    let lengths = [("path", path.len()), ("send", send), ("expect", expect)];
+    let headers = check.headers.iter().map(String::len).sum();
+    let lengths = [("path", path.len()), ("headers", headers), ("send", send), ("expect", expect)];
     if let Some((key, bytes)) = lengths.into_iter().find(|(_, bytes)| *bytes > TEXT_BYTES_MAX) {
         let message = format!("it has {bytes} bytes; give at most {TEXT_BYTES_MAX}");
         return Some(Fault { key, message });

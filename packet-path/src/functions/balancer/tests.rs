@@ -1,5 +1,7 @@
 //! Real pipes under verdicts and counts, and a model of the properties L1 to L3.
 
+mod options;
+
 use super::connections::Connections;
 use super::findings::ProbeFailure;
 use super::outages::{News, Outages};

@@ -1,4 +1,5 @@
 //! The cluster's verdicts on backends: one record of the system shard for each that is down.
+//! Under `starts_down` a backend that is up has one too, and a backend without any waits.
 //!
 //! Verdicts are not in the settings, because each version of those moves the marker of every slot.
 
@@ -20,6 +21,14 @@ use std::collections::{BTreeMap, BTreeSet};
 const PREFIX: &str = "transient/backend-down/";
 /// The same for further tenants, from level 3 on. The tenant's id and a slash follow.
 const TENANTS_PREFIX: &str = "transient/tenant-backend-down/";
+
+/// The beginning of the keys of backends that are up. A tenant's id and a slash follow.
+const UP_PREFIX: &str = "transient/backend-up/";
+
+fn with_tenant(name: &str) -> Option<(TenantId, BackendId)> {
+    let (id, backend) = name.split_once('/')?;
+    Some((TenantId(id.parse().ok()?), BackendId::parse(backend)?))
+}
 
 fn prefix_of(tenant: TenantId) -> String {
     match tenant {
@@ -96,6 +105,13 @@ impl BackendId {
             Err(reason) => change.put(key, &Outage { reason, since_s: now_s }),
         }
     }
+
+    /// Adds the record that this backend is up to a change, or removes it.
+    #[doc(hidden)]
+    pub fn note_up(self, tenant: TenantId, change: RecordChange, is_up: bool) -> RecordChange {
+        let key = format!("{UP_PREFIX}{}/{}", tenant.0, String::from(self));
+        if is_up { change.put(key, &true) } else { change.delete(key) }
+    }
 }
 
 impl From<BackendId> for String {
@@ -135,6 +151,7 @@ pub struct Verdicts {
     revision: u64,
     #[doc(hidden)]
     pub down: BTreeMap<BackendId, Outage>,
+    up: BTreeSet<BackendId>,
 }
 
 impl Verdicts {
@@ -147,10 +164,13 @@ impl Verdicts {
     /// Returns the backends of all further tenants that are down.
     #[doc(hidden)]
     pub fn of_further_tenants(records: &Records) -> impl Iterator<Item = (TenantId, BackendId)> {
-        records.under::<Outage>(TENANTS_PREFIX).filter_map(|(name, _)| {
-            let (id, backend) = name.split_once('/')?;
-            Some((TenantId(id.parse().ok()?), BackendId::parse(backend)?))
-        })
+        records.under::<Outage>(TENANTS_PREFIX).filter_map(|(name, _)| with_tenant(name))
+    }
+
+    /// Returns the backends of all tenants that have a record of being up.
+    #[doc(hidden)]
+    pub fn all_up(records: &Records) -> impl Iterator<Item = (TenantId, BackendId)> {
+        records.under::<bool>(UP_PREFIX).filter_map(|(name, _)| with_tenant(name))
     }
 
     /// Reads the verdicts on the backends of a tenant. The id 0 stands for `default`.
@@ -159,7 +179,22 @@ impl Verdicts {
         let prefix = prefix_of(tenant);
         let all = records.under(&prefix);
         let down = all.filter_map(|(name, outage)| Some((BackendId::parse(name)?, outage)));
-        Self { revision: records.revision(), down: down.collect() }
+        let up_prefix = format!("{UP_PREFIX}{}/", tenant.0);
+        let up = records.under::<bool>(&up_prefix).filter_map(|(name, _)| BackendId::parse(name));
+        Self { revision: records.revision(), down: down.collect(), up: up.collect() }
+    }
+
+    /// Whether a backend gets no new flows until its first verdict.
+    #[doc(hidden)]
+    pub fn is_waiting(&self, service: &ServiceConfig, backend: &BackendConfig) -> bool {
+        let id = BackendId::new(service, backend);
+        service.starts_down() && !self.up.contains(&id) && !self.down.contains_key(&id)
+    }
+
+    /// Whether a backend is neither down nor waits.
+    #[doc(hidden)]
+    pub fn is_up(&self, service: &ServiceConfig, backend: &BackendConfig) -> bool {
+        self.outage(service, backend).is_none() && !self.is_waiting(service, backend)
     }
 
     /// Returns why a backend is down. Without a check it never is.
@@ -168,11 +203,11 @@ impl Verdicts {
         service.check.as_ref().and(self.down.get(&BackendId::new(service, backend)).copied())
     }
 
-    /// Whether a service has backends with a weight, and all of them are down.
+    /// Whether a service has backends with a weight, and all of them are down or wait.
     #[must_use]
     pub fn are_all_down(&self, service: &ServiceConfig) -> bool {
         let mut weighted = service.backends.iter().filter(|it| it.weight > 0).peekable();
-        weighted.peek().is_some() && weighted.all(|it| self.outage(service, it).is_some())
+        weighted.peek().is_some() && weighted.all(|it| !self.is_up(service, it))
     }
 
     /// Returns the backends of a service that keep their open connections.
@@ -199,7 +234,8 @@ impl Verdicts {
             for backend in &service.backends {
                 let id = BackendId::new(service, backend);
                 let is_avoided = !uses_all && self.down.contains_key(&id);
-                let health = Health { revision: self.revision, is_avoided };
+                let is_waiting = self.is_waiting(service, backend);
+                let health = Health { revision: self.revision, is_avoided, is_waiting };
                 healths.extend(id.standing(chain).map(|standing| (standing, health)));
                 avoided.extend(is_avoided.then_some(id));
             }

@@ -79,7 +79,8 @@ impl Site {
     }
 
     fn put(&mut self, number: u16, file: TenantFile) {
-        let chain = chain_of(&format!("tenant = {number}\nfunctions = ['firewall']"));
+        let config = crate::ChainConfig { tenant: number, ..file.chain.clone() };
+        let chain = chain_of(&toml::to_string(&config).unwrap());
         let routing = TenantRouting {
             layout: Arc::new(self.node.links.router.layout().of_tenant(&file.router(), None)),
             addresses: chain.router_addresses(),
@@ -92,6 +93,7 @@ impl Site {
         self.last_tag += 1;
         let Node { pipe, links, .. } = &mut self.node;
         pipe.serve_tenants(&Arc::default());
+        pipe.offer_pass_buffers(&mut pipe.tenant_chain_maker().buffers());
         pipe.put_tenant(
             pipe.tenant_chain_maker().make(&chain, counts.clone()),
             CacheTag(self.last_tag),
@@ -111,6 +113,7 @@ impl Site {
         let (mut frame, wire) = (packet.frame(), Wire::new(packet.side.into(), *vlan));
         let memory = &self.node.kernel.memory;
         let wire = twin::forward(memory, self.node.links.now, wire, &mut frame).ok()?;
+        frame.side = wire.link().side()?;
         Some(Tagged(wire.vlan(), Packet::of(&frame)))
     }
 
@@ -252,4 +255,27 @@ fn tenants_on_the_shared_outside_follow_its_gateway() {
     site.node.round(&[]);
     let receivers = [0, 6].map(|at| site.in_kernel(&flows[at].0).map(|left| left.1.receiver()));
     assert_eq!(receivers, [Some(mac); 2]);
+}
+
+#[test]
+fn a_tenant_with_one_interface_has_clients_and_backends_in_one_vlan() {
+    let text = "name = 't4'\nrouter.one-interface = true\n[router.inside]\nvlan = 4\n\
+        addresses = ['10.0.0.1/24']\n\
+        neighbours = ['10.0.0.7 at 02:00:00:00:04:07', '10.0.0.9 at 02:00:00:00:04:09']\n\
+        [chain]\nfunctions = ['load-balancer']\n[[chain.load_balancer.service]]\n\
+        protocol = 'udp'\naddress = '10.0.0.80:53'\nbackends = [{ endpoint = '10.0.0.9:53' }]\n";
+    assert!(TenantFile::parse(text).unwrap_err().to_string().contains("without `source_nat`"));
+    let mut site = Site::new();
+    site.put(4, TenantFile::parse(&format!("{text}source_nat = '10.0.0.1'")).unwrap());
+    let mut pass = |from, to| {
+        let [by_pipe, by_kernel] = site.warm(&datagram(Inside, 4, from, to));
+        assert_eq!(by_pipe, by_kernel);
+        by_kernel.filter(|left| left.0 == 4).map(|left| parse(&left.1.bytes).unwrap().tuple)
+    };
+    let [service, backend] = [80, 9].map(|last| Endpoint::v4([10, 0, 0, last], 53));
+    let seen = pass(HOST, service).unwrap();
+    assert_eq!(seen.destination, backend);
+    let answer = pass(backend, seen.source).unwrap();
+    assert_eq!([answer.source, answer.destination], [service, HOST]);
+    assert_eq!(pass(HOST, backend), None);
 }

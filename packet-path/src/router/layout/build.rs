@@ -3,6 +3,7 @@
 use super::{Attachment, Board, Gateway, Layout, Link, Own, UNTAGGED};
 use crate::config::router::{LinkName, Named, PortNames, RouterConfig, further_macs, node_mac};
 use crate::frame::{AttachmentId, LinkNumber};
+use crate::nf::topology::{INSIDE, OUTSIDE};
 use crate::router::link_local;
 use crate::router::neighbours::Station;
 use crate::router::peers::Exchange;
@@ -48,6 +49,7 @@ impl Layout {
             learning: Vec::new(),
             bfd_timing: config.bfd.timing(),
             clamps_mss: config.clamp_mss,
+            has_one_side: config.has_one_side(),
             exchange: None,
             port: None,
             board,
@@ -63,8 +65,13 @@ impl Layout {
         };
         layout.attachments.resize_with(before.map_or(2, |it| it.attachments.len()), || None);
         layout.links.resize_with(before.map_or(2, |it| it.links.len()), || None);
-        let mut ids: Vec<AttachmentId> =
-            config.named().map(|named| layout.add_attachment(named, parts)).collect();
+        let mut ids: Vec<AttachmentId> = config
+            .named()
+            .map(|named| match named.name {
+                OUTSIDE if config.has_one_side() => Side::Outside.into(),
+                _ => layout.add_attachment(named, parts),
+            })
+            .collect();
         // Of equal routes, those of the outside come first.
         ids.swap(0, 1);
         layout.complete(&ids, config, before);
@@ -90,7 +97,7 @@ impl Layout {
         let vlan = named.config.vlan.unwrap_or(UNTAGGED);
         let earlier = parts.before.and_then(|before| before.named(named.name));
         let before = parts.before.map_or(&[][..], |before| &before.attachments);
-        let at = match (earlier, self.attachments[..2].iter().position(Option::is_none)) {
+        let at = match (earlier, [INSIDE, OUTSIDE].iter().position(|side| *side == named.name)) {
             (_, Some(side)) => side,
             (Some(earlier), None) => earlier.id.0.into(),
             (None, None) => free_place(&mut self.attachments, before),

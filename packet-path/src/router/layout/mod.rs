@@ -99,6 +99,8 @@ pub struct Layout {
     pub(super) learning: Vec<AttachmentId>,
     pub(super) bfd_timing: bfd::Timing,
     pub(super) clamps_mss: bool,
+    /// Whether the attachments of the inside also carry the clients of services.
+    pub has_one_side: bool,
     /// The way to the BGP speaker, if there is one.
     pub(super) exchange: Option<Arc<Exchange>>,
     pub board: Arc<Board>,
@@ -177,6 +179,7 @@ impl Layout {
     pub(crate) fn is_plain(&self) -> bool {
         self.attachments().all(|it| it.vlan == UNTAGGED && it.id.0 == u16::from(it.link.0))
             && self.attachments().count() == 2
+            && !self.has_one_side
     }
 
     /// Whether the port has more than its two interfaces, and so notes that of each frame.

@@ -58,9 +58,9 @@ impl Layout {
         layout
     }
 
-    /// Whether a tenant has an outside attachment of its own.
+    /// Whether a tenant reaches its outside by attachments of its own.
     pub(crate) fn has_outside(&self) -> bool {
-        self.attachments().any(|attachment| attachment.zone == OUTSIDE)
+        self.has_one_side || self.attachments().any(|attachment| attachment.zone == OUTSIDE)
     }
 
     /// Whether the layouts of tenants on another layout also fit this one.

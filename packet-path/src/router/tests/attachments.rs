@@ -269,3 +269,27 @@ fn the_announcement_reaches_hundreds_of_vlans_with_few_buffers() {
     }
     assert!(vlans.into_iter().eq(100..700));
 }
+
+#[test]
+fn one_interface_carries_both_sides_of_services_with_their_errors_and_nothing_else() {
+    let mut world = configured("inside = { addresses = ['192.0.2.2/24'], mtu = 1400 }", "n1");
+    world.router = world.router.with_services(["192.0.2.2", "192.0.2.80"].map(address).into());
+    world.add_neighbour(Side::Inside, "192.0.2.7");
+    for (to, expected) in [
+        ("192.0.2.80", (Arrival::ForPipe, Side::Outside)),
+        ("192.0.2.2", (Arrival::ForPipe, Side::Inside)),
+        ("192.0.2.9", (Arrival::Dropped(DropReason::SameSide), Side::Inside)),
+    ] {
+        let (arrival, frame) = world.arrives(Side::Inside, &udp("192.0.2.7", to));
+        assert_eq!((arrival, frame.side), expected, "{to}");
+    }
+    let answer = udp("192.0.2.80", "192.0.2.7");
+    let left = world.leaves(Side::Outside, &answer.build()).unwrap().unwrap();
+    assert_eq!(left.noted_attachment(), Side::Inside.into());
+    let lost = world.leaves(Side::Outside, &udp("192.0.2.80", "198.51.100.7").build());
+    assert_eq!(lost.unwrap_err(), DropReason::NoRoute);
+    assert!(
+        matches!(world.router.poll_output(), Some(Output::ForPipe(_))),
+        "the backend learns it"
+    );
+}

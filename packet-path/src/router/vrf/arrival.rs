@@ -61,6 +61,9 @@ impl Vrf {
     /// Decides on a frame with a known attachment.
     #[inline(always)]
     pub(in crate::router) fn on_attached(&mut self, now: Time, frame: &mut Frame) -> Received {
+        if self.has_one_side {
+            self.sort_by_destination(frame);
+        }
         let payload = self.check_ethernet(frame);
         payload.map_or_else(Received::Decided, |payload| self.on_payload(now, frame, payload))
     }
@@ -290,6 +293,7 @@ impl Vrf {
     ) -> Option<Side> {
         let Ends { source, destination: to } = &ends;
         let side = self.side_between(interface, source, to).ok()?;
+        let side = if self.has_one_side { self.side_by_destination(to) } else { side };
         let is_forwarded = match self.topology.zones {
             Some(_) => self.is_external(to) || !self.is_own(to),
             None => self.is_forwarded(side, to),

@@ -107,7 +107,9 @@ impl Vrf {
         self.learns = [Side::Inside, Side::Outside].map(learns_on);
         let named = |name: &str| layout.named(name).map(|attachment| attachment.id);
         self.uplinks = topology.uplinks.iter().map(|uplink| named(&uplink.attachment)).collect();
-        self.has_topology = topology.zones.is_some() || !topology.uplinks.is_empty();
+        self.has_one_side = layout.has_one_side;
+        self.has_topology =
+            self.has_one_side || topology.zones.is_some() || !topology.uplinks.is_empty();
         self.is_plain = layout.is_plain();
         self.notes_links = layout.has_further_links();
         self.interfaces = interfaces;

@@ -71,6 +71,7 @@ impl Vrf {
     #[inline]
     pub(in crate::router) fn lacks_own_route(&self, side: Side, to: &Address) -> bool {
         let zones = self.topology.zones.as_ref();
+        let side = self.carrying_side(side);
         let scope = zones.map_or(Scope::Side(side), |zones| Scope::Zone(zones.of(to)));
         self.best(scope, to).is_none() && !self.is_external(to)
     }
@@ -79,7 +80,7 @@ impl Vrf {
     fn choose_by_topology(&self, side: Side, from: &Address, to: &Address) -> Option<Choice> {
         let (scope, is_outside) = match &self.topology.zones {
             Some(zones) => (Scope::Zone(zones.of(to)), zones.of(to) == zones.outside()),
-            None => (Scope::Side(side), side == Side::Outside),
+            None => (Scope::Side(self.carrying_side(side)), side == Side::Outside),
         };
         let mut uplinks = self.topology.uplinks.iter().zip(&self.uplinks).filter(|_| is_outside);
         match uplinks.find(|(uplink, _)| uplink.sources.iter().any(|it| it.holds(from))) {

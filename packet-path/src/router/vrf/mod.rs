@@ -14,6 +14,7 @@ mod fragmentation;
 pub(super) mod gateways;
 pub(super) mod groups;
 pub(super) mod leaving;
+mod one_side;
 pub(super) mod presence;
 pub(super) mod refusals;
 pub mod report;
@@ -62,7 +63,8 @@ pub struct Vrf {
     pub(super) is_plain: bool,
     /// Whether the port notes the interface of each frame.
     pub(super) notes_links: bool,
-    /// Whether the chain has zones or uplinks.
+    has_one_side: bool,
+    /// Whether the chain has zones or uplinks, or the router has one side.
     pub(super) has_topology: bool,
     /// The attachment of each uplink of the chain, if the node has it.
     uplinks: Vec<Option<AttachmentId>>,
@@ -126,6 +128,7 @@ impl Vrf {
             links: [LinkStatus::default(); LINKS_MAX],
             is_plain: true,
             notes_links: false,
+            has_one_side: false,
             has_topology: false,
             uplinks: Vec::new(),
             learns: [false; 2],

@@ -42,8 +42,9 @@ impl Vrf {
         if self.treatment.has_vpn {
             return frame.note_attachment(self.attachment_for_errors(frame));
         }
-        let fits = |it: &&Interface| it.side == Some(frame.side) && it.v4.is_some();
-        let found = self.interfaces.iter().find(fits).unwrap_or(self.interface(frame.side));
+        let side = self.carrying_side(frame.side);
+        let fits = |it: &&Interface| it.side == Some(side) && it.v4.is_some();
+        let found = self.interfaces.iter().find(fits).unwrap_or(self.interface(side));
         frame.note_attachment(found.id);
     }
 

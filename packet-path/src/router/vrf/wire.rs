@@ -32,6 +32,9 @@ impl Vrf {
         if tag.is_some() {
             remove_tag(frame);
         }
+        if self.has_one_side {
+            self.sort_by_destination(frame);
+        }
         Ok(())
     }
 

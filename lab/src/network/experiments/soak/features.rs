@@ -363,9 +363,10 @@ const BALANCER: Feature = Feature {
         });
         format!(
             "[[chain.load_balancer.service]]\nprotocol = 'tcp'\naddress = '{WEB_SERVICE}'\n\
-             method = 'least-connections'\nbackends = [{}]\n\
+             method = 'least-connections'\nslow_start_s = 5\nretries = 2\nbackends = [{}]\n\
              check = {{ kind = 'http', path = '/health', interval_ms = 1000 }}\n\
              [[chain.load_balancer.service]]\nprotocol = 'tcp'\naddress = '203.0.113.16:7000'\n\
+             method = 'round-robin'\naffinity_s = 30\n\
              backends = [{{ endpoint = '10.1.0.10:7000' }}, {{ endpoint = '10.1.0.11:7000' }}]\n\
              [[chain.load_balancer.service]]\nprotocol = 'tcp'\naddress = '203.0.113.17:7000'\n\
              backends = [{{ endpoint = '10.1.0.15:7000' }}]\nsource_nat = ['10.2.0.2']\n\
@@ -535,7 +536,7 @@ pub(super) fn shop() -> String {
          pool = [{{ name = 'web', addresses = ['203.0.113.28'], match = ['out tcp port 80'] }}]\n\
          [[chain.load_balancer.service]]\n\
          protocol = 'tcp'\naddress = '{}'\nbackends = [{{ endpoint = '10.1.0.2:7000' }}]\n\
-         check = {{ fall = 20, when_all_down = 'reject' }}\n",
+         check = {{ fall = 20, starts_down = true, when_all_down = 'reject' }}\n",
         SHOP.vlan, SHOP.gateway, TO_SHOP.destination
     )
 }

@@ -2,47 +2,66 @@
 
 use crate::config::chain::WhenAllDown;
 use crate::functions::balancer::outages::{News, Outages};
+use crate::functions::balancer::slow_start::SlowStarts;
 use crate::service::messages::backends::{BackendId, Verdicts};
 use crate::service::state::node_state::NodeState;
 use crate::service::state::served::ServedTenant;
 use nearstate_store::TenantId;
+use nearstate_store::host::clock::boot_now;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The backends that each tenant with a check was last told to avoid.
+/// What each tenant with a check or a slow start was last told.
 #[derive(Default)]
-pub(super) struct Avoidance(Mutex<BTreeMap<TenantId, BTreeSet<BackendId>>>);
+pub(super) struct Avoidance(Mutex<BTreeMap<TenantId, Told>>);
+
+#[derive(Default)]
+struct Told {
+    avoided: BTreeSet<BackendId>,
+    slow_starts: SlowStarts,
+    /// The version of the settings that the slow starts belong to.
+    version: u64,
+}
+
+fn is_followed(tenant: &ServedTenant) -> bool {
+    tenant.has_checks() || tenant.services().iter().any(|service| service.slow_start_s > 0)
+}
 
 impl Avoidance {
-    fn avoided(&self) -> MutexGuard<'_, BTreeMap<TenantId, BTreeSet<BackendId>>> {
+    fn told(&self) -> MutexGuard<'_, BTreeMap<TenantId, Told>> {
         // The guarded value is complete after every statement.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Gives a chain the newest verdicts.
     pub(super) fn impose(&self, node: &NodeState, tenant: &ServedTenant) {
-        if !tenant.has_checks() {
-            self.avoided().remove(&tenant.mark());
+        if !is_followed(tenant) {
+            self.told().remove(&tenant.mark());
             return;
         }
         let verdicts = Verdicts::of_tenant(&node.cluster.view.records(), tenant.mark());
         let avoided = verdicts.impose(tenant.services(), tenant.chain.chain());
-        let mut all = self.avoided();
+        let mut all = self.told();
         let before = all.entry(tenant.mark()).or_default();
         // Flow caches and the kernel would go on sending to the backend.
-        if !avoided.is_subset(before) {
+        if !avoided.is_subset(&before.avoided) {
             node.stale_flows.add(tenant);
         }
-        *before = avoided;
+        before.avoided = avoided;
+        // The pipes keep the earlier chain while the next one is prepared.
+        if tenant.chain.version() >= before.version {
+            before.version = tenant.chain.version();
+            before.slow_starts.impose(boot_now(), tenant.services(), tenant.chain.chain());
+        }
     }
 
     /// Does that for the chains that the pipes have. A verdict may have come since `prepare`.
     pub(super) fn impose_all(&self, node: &NodeState) {
         let served = node.served();
         let checked = BTreeMap::from_iter(
-            served.all().filter(|it| it.has_checks()).map(|it| (it.mark(), it)),
+            served.all().filter(|it| is_followed(it)).map(|it| (it.mark(), it)),
         );
-        self.avoided().retain(|tenant, _| checked.contains_key(tenant));
+        self.told().retain(|tenant, _| checked.contains_key(tenant));
         checked.values().for_each(|tenant| self.impose(node, tenant));
     }
 

@@ -20,8 +20,7 @@ pub(super) fn add_to(counts: &mut StatusCounts, balancer: &Balancer, state: &Nod
         let findings = balancer.findings_of(tenant.mark());
         for service in tenant.services() {
             let weighted = service.backends.iter().filter(|it| it.weight > 0);
-            let (up, down): (Vec<_>, Vec<_>) =
-                weighted.partition(|it| verdicts.outage(service, it).is_none());
+            let (up, down): (Vec<_>, Vec<_>) = weighted.partition(|it| verdicts.is_up(service, it));
             // These backends get flows although this node's probes fail, as without a route.
             let mut own = up.iter().filter_map(|it| findings.get(&BackendId::new(service, it)));
             let probes_fail = own.any(Result::is_err);

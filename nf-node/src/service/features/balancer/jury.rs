@@ -8,10 +8,11 @@
 use super::prober::{checks, probers};
 use super::{AllFindings, Balancer, DEFAULT, Question, Target, ask};
 use crate::functions::balancer::findings::majority;
-use crate::service::messages::backends::{Finding, Verdicts};
+use crate::service::messages::backends::{BackendId, Finding, Verdicts};
 use crate::service::messages::detours::encode;
 use crate::service::messages::live::LiveAnswer;
 use crate::service::state::node_state::NodeState;
+use crate::service::state::served::Served;
 use core::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -56,6 +57,43 @@ impl Scope {
     }
 }
 
+/// The verdicts of one jury.
+struct Judged {
+    down: BTreeSet<Target>,
+    /// The backends with a record that they are up.
+    up: BTreeSet<Target>,
+    /// Those that need such a record to get flows.
+    starting_down: BTreeSet<Target>,
+}
+
+impl Judged {
+    fn read(scope: Scope, records: &Records, served: &Served) -> Self {
+        let up = Verdicts::all_up(records).map(|(id, backend)| Target { tenant: id.0, backend });
+        let mut starting_down = BTreeSet::new();
+        for tenant in served.all() {
+            for service in tenant.services().iter().filter(|it| it.starts_down()) {
+                let ids = service.backends.iter().map(|it| BackendId::new(service, it));
+                starting_down
+                    .extend(ids.map(|backend| Target { tenant: tenant.mark().0, backend }));
+            }
+        }
+        Self {
+            down: scope.down(records),
+            up: up.filter(|it| scope.has(it)).collect(),
+            starting_down,
+        }
+    }
+
+    fn is_overturned(&self, target: &Target, verdict: Option<Finding>) -> bool {
+        let waits = self.starting_down.contains(target) && !self.up.contains(target);
+        match verdict {
+            Some(Ok(())) => waits || self.down.contains(target),
+            Some(Err(_)) => !self.down.contains(target),
+            None => false,
+        }
+    }
+}
+
 /// Keeps the verdicts equal to what most probers find. Never ends.
 pub(super) async fn run(balancer: &Balancer, state: &NodeState) {
     let jury = |scope| Jury { balancer, state, scope }.run();
@@ -77,22 +115,27 @@ impl Jury<'_> {
         let mut has_warned = false;
         loop {
             let known = records.borrow_and_update().clone();
-            let down = self.scope.down(&known);
+            let all = self.state.served();
+            let judged = Judged::read(self.scope, &known, &all);
             let is_disputed = |(target, own): &(&Target, &Finding)| {
-                self.scope.has(target) && overturns(&down, target, majority(&[Some(**own)]))
+                self.scope.has(target) && judged.is_overturned(target, majority(&[Some(**own)]))
             };
             let disputed = Vec::from_iter(
                 findings.borrow_and_update().iter().filter(is_disputed).map(|it| *it.0),
             );
             // One answer has all findings of `default`.
             let most = if self.scope == Scope::Default { usize::MAX } else { ASKED_MAX };
-            let polls = disputed.chunks(most).map(|some| self.poll(&down, some));
+            let polls = disputed.chunks(most).map(|some| self.poll(&judged, some));
             let mut new = AllFindings::from_iter(join_all(polls).await.into_iter().flatten());
-            let has_room = self.scope == Scope::Default || keep_fitting(&down, &mut new);
-            new.extend(self.obsolete(&down).into_iter().map(|target| (target, Ok(()))));
-            let is_full = self.write(&known, &new).await == Some(RecordRefusal::Full) || !has_room;
+            let has_room = self.scope == Scope::Default
+                || keep_fitting(&(&judged.down | &judged.up), &mut new);
+            new.extend(self.obsolete(&judged, &all).into_iter().map(|target| (target, Ok(()))));
+            // The wait below must not keep replaced chains alive.
+            drop(all);
+            let is_full =
+                self.write(&known, &judged, &new).await == Some(RecordRefusal::Full) || !has_room;
             if !core::mem::replace(&mut has_warned, is_full) && is_full {
-                tracing::warn!(error = %RecordRefusal::Full, "a backend that is down stays in use");
+                tracing::warn!(error = %RecordRefusal::Full, "a backend keeps its last verdict");
             }
             // The node's state has the senders, so these waits cannot fail.
             tokio::select! {
@@ -105,7 +148,7 @@ impl Jury<'_> {
     }
 
     /// Returns the new verdicts on disputed backends. It waits for no prober that it does not need.
-    async fn poll(self, down: &BTreeSet<Target>, disputed: &[Target]) -> AllFindings {
+    async fn poll(self, judged: &Judged, disputed: &[Target]) -> AllFindings {
         let probers = probers(&self.state.cluster);
         let mut pending: FuturesUnordered<_> =
             probers.iter().map(|node| self.findings_at(*node, disputed)).collect();
@@ -115,7 +158,7 @@ impl Jury<'_> {
             let decided = disputed.iter().enumerate().filter_map(|(at, target)| {
                 let vote = |prober: usize| *answers.get(prober)?.get(at)?;
                 let verdict = majority(&Vec::from_iter((0..probers.len()).map(vote)));
-                overturns(down, target, verdict).then_some((*target, verdict?))
+                judged.is_overturned(target, verdict).then_some((*target, verdict?))
             });
             let decided: AllFindings = decided.collect();
             if !decided.is_empty() {
@@ -144,10 +187,10 @@ impl Jury<'_> {
         }
     }
 
-    /// Returns the backends that have a verdict, but no check any more.
-    fn obsolete(self, down: &BTreeSet<Target>) -> Vec<Target> {
+    /// Returns the backends that have a verdict, but no check that needs it any more.
+    fn obsolete(self, judged: &Judged, served: &Served) -> Vec<Target> {
+        let Judged { down, up, starting_down } = judged;
         let state = self.state;
-        let served = self.state.served();
         // A node with older settings would remove the verdicts on backends that are new to it.
         let is_current = match self.scope {
             Scope::Default => {
@@ -155,40 +198,46 @@ impl Jury<'_> {
             }
             Scope::Further => served.roster.revision >= state.tenants.roster().revision.max(1),
         };
-        if down.is_empty() || !is_current || !state.cluster.owns_system_shard() {
+        if down.is_empty() && up.is_empty() || !is_current || !state.cluster.owns_system_shard() {
             return Vec::new();
         }
         let checked = BTreeSet::from_iter(served.all().flat_map(checks).map(|(target, _)| target));
-        down.difference(&checked).copied().collect()
+        down.difference(&checked).chain(up.difference(starting_down)).copied().collect()
     }
 
     /// Writes as many verdicts as one change takes. Returns the refusal, if there is one.
-    async fn write(self, known: &Records, new: &AllFindings) -> Option<RecordRefusal> {
+    async fn write(
+        self,
+        known: &Records,
+        judged: &Judged,
+        new: &AllFindings,
+    ) -> Option<RecordRefusal> {
         if new.is_empty() {
             return None;
         }
         let mut change = RecordChange::new();
         let now_s = wall_ms() / 1000;
-        for (target, verdict) in new.iter().take(WRITES_MAX) {
+        // A verdict may need two writes.
+        for (target, verdict) in new.iter().take(WRITES_MAX / 2) {
+            let is_up = verdict.is_ok() && judged.starting_down.contains(target);
+            if is_up != judged.up.contains(target) {
+                change = target.backend.note_up(target.tenant(), change, is_up);
+            }
             change = target.backend.judge_in(target.tenant(), change, known, *verdict, now_s);
         }
         self.state.cluster.change_records(&change).await.ok()?.err()
     }
 }
 
-fn overturns(down: &BTreeSet<Target>, target: &Target, verdict: Option<Finding>) -> bool {
-    verdict.is_some_and(|verdict| verdict.is_ok() == down.contains(target))
-}
-
 /// Removes the new verdicts of further tenants that have no room. Returns whether all had room.
-fn keep_fitting(down: &BTreeSet<Target>, new: &mut AllFindings) -> bool {
-    let mut all = down.clone();
+fn keep_fitting(recorded: &BTreeSet<Target>, new: &mut AllFindings) -> bool {
+    let mut all = recorded.clone();
     let wanted = new.len();
-    new.retain(|target, verdict| {
+    new.retain(|target, _| {
         let own = || all.iter().filter(|it| it.tenant == target.tenant).count();
         let fits =
             all.len() < VERDICTS_MAX / 2 || all.len() < VERDICTS_MAX && own() < LAST_VERDICTS_MAX;
-        verdict.is_ok() || fits && all.insert(*target)
+        all.contains(target) || fits && all.insert(*target)
     });
     new.len() == wanted
 }

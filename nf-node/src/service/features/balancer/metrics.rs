@@ -38,7 +38,7 @@ fn add_further_tenants(scrape: &mut Scrape, balancer: &Balancer, state: &NodeSta
             scrape.add(Family::TenantServiceDown, &[&tenant.name, &name], is_down.into());
             for backend in &service.backends {
                 let labels: [&dyn Display; 3] = [&tenant.name, &name, &backend.endpoint];
-                let is_up = verdicts.outage(service, backend).is_none();
+                let is_up = verdicts.is_up(service, backend);
                 scrape.add(Family::TenantBackendUp, &labels, is_up.into());
             }
         }
@@ -66,7 +66,7 @@ pub(super) async fn add_to(scrape: &mut Scrape, balancer: &Balancer, state: &Nod
             scrape.add(Family::BackendWeight, &labels, backend.weight.into());
             scrape.add(Family::BackendConnections, &labels, connections.of(id).into());
             if service.check.is_some() {
-                let is_up = verdicts.outage(service, backend).is_none();
+                let is_up = verdicts.is_up(service, backend);
                 scrape.add(Family::BackendUp, &labels, is_up.into());
             }
             if let Some(Err(reason)) = findings.get(&id) {

@@ -7,6 +7,7 @@
 mod avoidance;
 mod census;
 mod faults;
+mod http;
 mod jury;
 mod metrics;
 mod probe;

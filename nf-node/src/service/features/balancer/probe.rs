@@ -1,24 +1,18 @@
 //! Sends one probe to a backend, and judges the answer.
 #![expect(clippy::disallowed_methods, reason = "the edge: sockets to backends")]
 
-use super::router_sockets::RouterSockets;
-use super::tls;
-use crate::config::chain::{CheckConfig, CheckKind};
+use super::router_sockets::{RouterSockets, endpoint};
+use super::{http, tls};
+use crate::config::chain::{CheckConfig, CheckKind, ProbeBytes, ProxyVersion};
 use crate::service::messages::backends::{Finding, ProbeFailure};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use core::time::Duration;
-use hyper::Request;
-use hyper::client::conn::http1;
-use hyper::header::{CONNECTION, HOST, USER_AGENT};
-use hyper_util::rt::TokioIo;
 use std::io::{self, ErrorKind};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
-/// Most bytes of an answer that are read: the head of an HTTP response, or a datagram.
-const ANSWER_BYTES_MAX: usize = 32 << 10;
-/// Most header lines of a response.
-const HEADERS_MAX: usize = 1024;
+/// Most bytes of an answer that are read. The head of an HTTP response may have as many.
+pub(super) const ANSWER_BYTES_MAX: usize = 32 << 10;
 
 /// The way of a probe.
 #[derive(Clone, Debug, PartialEq)]
@@ -34,11 +28,27 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl Network {
-    async fn connect(&self, to: SocketAddr) -> Result<Box<dyn Stream>, ProbeFailure> {
-        Ok(match self {
-            Self::Host => Box::new(connect(to).await?),
-            Self::Router(sockets) => Box::new(sockets.connect(to).await?),
-        })
+    async fn connect(
+        &self,
+        to: SocketAddr,
+        header: Option<ProxyVersion>,
+    ) -> Result<Box<dyn Stream>, ProbeFailure> {
+        let (mut stream, from): (Box<dyn Stream>, _) = match self {
+            Self::Host => {
+                let stream = connect(to).await?;
+                let from = stream.local_addr().map_err(|_| ProbeFailure::NoSocket)?;
+                (Box::new(stream), from)
+            }
+            Self::Router(sockets) => {
+                let (stream, from) = sockets.connect(to).await?;
+                (Box::new(stream), from)
+            }
+        };
+        // Some servers refuse a header without addresses, so a probe names its own.
+        if let Some(header) = header.map(|it| it.header(endpoint(from), endpoint(to))) {
+            stream.write_all(&header).await.map_err(|_| ProbeFailure::Closed)?;
+        }
+        Ok(stream)
     }
 
     /// Sends a datagram, and returns the first answer.
@@ -57,12 +67,19 @@ impl Network {
 
 pub(super) async fn probe(network: &Network, to: SocketAddr, check: &CheckConfig) -> Finding {
     let timeout = Duration::from_millis(check.timeout_ms.into());
-    let exchanged = tokio::time::timeout(timeout, exchange(network, to, check));
-    exchanged.await.unwrap_or(Err(ProbeFailure::Timeout))
+    let mut answer = Answer::default();
+    let exchanged = tokio::time::timeout(timeout, exchange(network, to, check, &mut answer)).await;
+    exchanged.unwrap_or(answer.ended(ProbeFailure::Timeout))
 }
 
-async fn exchange(network: &Network, to: SocketAddr, check: &CheckConfig) -> Finding {
-    let (host, connect) = (check.host.as_deref(), |to| network.connect(to));
+async fn exchange(
+    network: &Network,
+    to: SocketAddr,
+    check: &CheckConfig,
+    answer: &mut Answer,
+) -> Finding {
+    let host = check.host.as_deref();
+    let connect = |to| network.connect(to, check.proxy_protocol);
     let secured = async || match tls::connect(connect(to).await?, to, host).await {
         Err(ProbeFailure::OldSuites) if !tls::has_old_suites(connect(to).await?, host).await => {
             Err(ProbeFailure::Handshake)
@@ -70,14 +87,16 @@ async fn exchange(network: &Network, to: SocketAddr, check: &CheckConfig) -> Fin
         secured => secured,
     };
     match check.kind {
-        CheckKind::Tcp => connect(to).await.map(drop),
+        CheckKind::Tcp => talk(&mut connect(to).await?, check, answer).await,
         CheckKind::Tls => {
+            let mut stream = secured().await?;
+            let finding = talk(&mut stream, check, answer).await;
             // A server logs an error if its client just goes away.
-            let _ = secured().await?.shutdown().await;
-            Ok(())
+            let _ = stream.shutdown().await;
+            finding
         }
-        CheckKind::Http => get(connect(to).await?, to, check).await,
-        CheckKind::Https => get(secured().await?, to, check).await,
+        CheckKind::Http => http::ask(connect(to).await?, to, check, answer).await,
+        CheckKind::Https => http::ask(secured().await?, to, check, answer).await,
         CheckKind::Udp => datagram(network, to, check).await,
         kind => unreachable!("the check {kind:?} has no probe"),
     }
@@ -111,47 +130,53 @@ fn failure(error: &io::Error) -> ProbeFailure {
     }
 }
 
-/// Judges the status of one request. It follows no redirection, and waits for no body.
-async fn get(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    to: SocketAddr,
-    check: &CheckConfig,
-) -> Finding {
-    let failure = |error: hyper::Error| match error.is_parse() {
-        true => ProbeFailure::WrongAnswer,
-        false => ProbeFailure::Closed,
-    };
-    let request = Request::get(check.path.as_deref().unwrap_or("/"))
-        .header(HOST, check.host.clone().unwrap_or_else(|| to.to_string()))
-        .header(USER_AGENT, "nearstate-check")
-        .header(CONNECTION, "close")
-        .body(String::new())
-        .expect("path and host were checked with the settings");
-    let mut client = http1::Builder::new();
-    client.max_buf_size(ANSWER_BYTES_MAX).title_case_headers(true).max_headers(HEADERS_MAX);
-    // Clients must accept these (RFC 7230 section 3.2.4).
-    client.allow_obsolete_multiline_headers_in_responses(true);
-    client.allow_spaces_after_header_name_in_responses(true);
-    let (mut sender, connection) = client.handshake(TokioIo::new(stream)).await.map_err(failure)?;
-    // A connection that ends passes its response or its error to the request.
-    let driven = async {
-        let _ = connection.await;
-        core::future::pending().await
-    };
-    let response = tokio::select! {
-        response = sender.send_request(request) => response,
-        never = driven => never,
-    };
-    let status = response.map_err(failure)?.status().as_u16();
-    let passes =
-        check.status.as_ref().map_or((200..400).contains(&status), |it| it.contains(status));
-    if passes { Ok(()) } else { Err(ProbeFailure::Status(status)) }
+pub(super) fn bytes_of(setting: &Option<ProbeBytes>) -> &[u8] {
+    setting.as_ref().map_or(&[], |bytes| &bytes.0)
+}
+
+/// What a backend has answered so far.
+#[derive(Default)]
+pub(super) struct Answer(Vec<u8>);
+
+impl Answer {
+    /// Adds bytes. Returns the finding if no further bytes can change it.
+    pub(super) fn add(&mut self, more: &[u8], expect: &[u8]) -> Option<Finding> {
+        let searched = self.0.len().saturating_sub(expect.len());
+        self.0.extend(more.iter().take(ANSWER_BYTES_MAX - self.0.len()));
+        if expect.is_empty() || self.0[searched..].windows(expect.len()).any(|it| it == expect) {
+            return Some(Ok(()));
+        }
+        (self.0.len() == ANSWER_BYTES_MAX).then_some(Err(ProbeFailure::WrongAnswer))
+    }
+
+    /// Returns the finding on an answer that has ended for this reason, without the expected bytes.
+    const fn ended(&self, reason: ProbeFailure) -> Finding {
+        Err(if self.0.is_empty() { reason } else { ProbeFailure::WrongAnswer })
+    }
+}
+
+/// Sends the check's bytes, and reads until the expected ones have come.
+async fn talk(stream: &mut impl Stream, check: &CheckConfig, answer: &mut Answer) -> Finding {
+    if let Some(send) = &check.send {
+        let sent = async { stream.write_all(&send.0).await.and(stream.flush().await) };
+        sent.await.map_err(|_| ProbeFailure::Closed)?;
+    }
+    let mut bytes = [0; 1024];
+    let mut length = 0;
+    loop {
+        if let Some(finding) = answer.add(&bytes[..length], bytes_of(&check.expect)) {
+            return finding;
+        }
+        length = match stream.read(&mut bytes).await {
+            Ok(0) | Err(_) => return answer.ended(ProbeFailure::Closed),
+            Ok(length) => length,
+        };
+    }
 }
 
 async fn datagram(network: &Network, to: SocketAddr, check: &CheckConfig) -> Finding {
-    let [send, expect] =
-        [&check.send, &check.expect].map(|bytes| bytes.as_ref().map_or(&[][..], |bytes| &bytes.0));
-    let answer = network.ask(to, send).await?;
-    let passes = expect.is_empty() || answer.windows(expect.len()).any(|it| it == expect);
-    if passes { Ok(()) } else { Err(ProbeFailure::WrongAnswer) }
+    let answer = network.ask(to, bytes_of(&check.send)).await?;
+    Answer::default()
+        .add(&answer, bytes_of(&check.expect))
+        .unwrap_or(Err(ProbeFailure::WrongAnswer))
 }

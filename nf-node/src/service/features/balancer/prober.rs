@@ -32,6 +32,9 @@ const SOCKETS_MAX: usize = 256;
 /// The delay of a timer from which the thread counts as busy.
 const LATE_MS: u64 = 250;
 
+/// The time within which a backend that waits gets its first probe.
+const FIRST_PROBE_MS: u64 = 100;
+
 static SOCKETS: Semaphore = Semaphore::const_new(SOCKETS_MAX);
 
 /// How to probe a backend.
@@ -44,29 +47,29 @@ pub(super) struct Order {
 type Orders = BTreeMap<Target, Order>;
 
 /// Returns the backends of a tenant that have a check.
-pub(super) fn checks(tenant: &ServedTenant) -> impl Iterator<Item = (Target, &CheckConfig)> {
+pub(super) fn checks(tenant: &ServedTenant) -> impl Iterator<Item = (Target, CheckConfig)> {
     tenant.services().iter().flat_map(|service| {
         service.backends.iter().filter_map(|backend| {
             let target =
                 Target { tenant: tenant.mark().0, backend: BackendId::new(service, backend) };
-            Some((target, service.check.as_ref()?))
+            Some((target, service.check_of(backend)?))
         })
     })
 }
 
 fn orders_of_default(served: &Served) -> Orders {
-    let order = |check: &CheckConfig| Order { check: check.clone(), network: Network::Host };
+    let order = |check| Order { check, network: Network::Host };
     checks(&served.default).map(|(target, check)| (target, order(check))).collect()
 }
 
 /// Returns the orders of the prober with this rank for a further tenant.
 fn orders_of(page: &ServedPage, relay: &Arc<Relay>, rank: usize) -> Orders {
-    let order = |(target, check): (Target, &CheckConfig)| {
+    let order = |(target, check): (Target, CheckConfig)| {
         // The chain would get the answers to an address that the router shares with a NAT.
         let source = page.routing.layout.socket_source(target.backend.backend.ip());
         let source = source.filter(|own| !page.routing.addresses.external.contains(&(*own).into()));
         let sockets = RouterSockets { relay: relay.clone(), tenant: target.tenant(), source, rank };
-        (target, Order { check: check.clone(), network: Network::Router(sockets) })
+        (target, Order { check, network: Network::Router(sockets) })
     };
     checks(&page.served).map(order).collect()
 }
@@ -191,11 +194,14 @@ pub(super) async fn follow_orders(
 
 async fn keep_probing(target: Target, order: Order, findings: watch::Sender<AllFindings>) {
     let id = target.backend;
-    let Order { check, network } = order;
+    let Order { mut check, network } = order;
+    // A changed check must not let one probe revive a backend.
+    check.starts_down &= !findings.borrow().contains_key(&target);
     let to = SocketAddr::new(id.backend.ip(), check.port.unwrap_or(id.backend.port));
     let interval_ms = u64::from(check.interval_ms);
     // A random start spreads the probes of all backends and nodes over the interval.
-    let delay = Duration::from_millis(world::random().unwrap_or(0) % interval_ms);
+    let spread_ms = if check.starts_down { FIRST_PROBE_MS } else { interval_ms };
+    let delay = Duration::from_millis(world::random().unwrap_or(0) % spread_ms);
     let mut turns = interval_at(Instant::now() + delay, Duration::from_millis(interval_ms));
     turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut streak = Streak::default();

@@ -70,7 +70,7 @@ impl Socket {
     }
 }
 
-fn endpoint(address: SocketAddr) -> Endpoint {
+pub(super) fn endpoint(address: SocketAddr) -> Endpoint {
     Endpoint::new(address.ip(), address.port())
 }
 
@@ -111,9 +111,13 @@ impl RouterSockets {
         payload.map(<[u8]>::to_vec).ok_or(ProbeFailure::WrongAnswer)
     }
 
-    /// Opens a connection. It ends when the stream is dropped.
-    pub(super) async fn connect(&self, to: SocketAddr) -> Result<DuplexStream, ProbeFailure> {
+    /// Opens a connection, and returns it with its source. It ends when the stream is dropped.
+    pub(super) async fn connect(
+        &self,
+        to: SocketAddr,
+    ) -> Result<(DuplexStream, SocketAddr), ProbeFailure> {
         let socket = self.open(tcp::PROTOCOL, to)?;
+        let local = socket.local;
         // A server takes a port of a closed connection again only with higher numbers.
         let offset = SEQUENCE_KEY.hash_one((self.tenant, socket.local, to));
         let first = offset.wrapping_add(boot_now().0 / SEQUENCE_TICK_NS) as u32;
@@ -127,7 +131,7 @@ impl RouterSockets {
         }
         let (near, far) = duplex(BUFFER_BYTES);
         tokio::spawn(connection.serve(far));
-        Ok(near)
+        Ok((near, local))
     }
 }
 

@@ -34,6 +34,8 @@ async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, answer: &str) ->
 #[tokio::test]
 async fn a_probe_over_tcp_names_what_is_wrong_with_the_answer() {
     let status = |code| format!("HTTP/1.1 {code} Text\r\nContent-Length: 100\r\n\r\n");
+    let chunked =
+        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nre\r\n3\r\nady\r\n0\r\n\r\n";
     let endless = format!("HTTP/1.1 200 OK\r\nLong: {}", "x".repeat(100_000));
     let listener = TcpListener::bind(LOCAL).await.unwrap();
     let to = listener.local_addr().unwrap();
@@ -50,6 +52,12 @@ async fn a_probe_over_tcp_names_what_is_wrong_with_the_answer() {
         ("kind = 'http'", endless, Err(WrongAnswer)),
         ("kind = 'http'", String::new(), Err(Closed)),
         ("kind = 'tls'", status(400), Err(Handshake)),
+        ("send = 'INFO'\nexpect = 'master'", format!("{:1022}master", ""), Ok(())),
+        ("send = 'INFO'\nexpect = 'master'", "role:slave".into(), Err(WrongAnswer)),
+        ("send = 'INFO'\nexpect = 'master'", format!("{:40000}master", ""), Err(WrongAnswer)),
+        ("send = 'INFO'\nexpect = 'master'", String::new(), Err(Closed)),
+        ("kind = 'http'\nexpect = 'ready'", chunked.into(), Ok(())),
+        ("kind = 'http'\nexpect = 'OK'", chunked.into(), Err(WrongAnswer)),
     ] {
         let served = async { serve(listener.accept().await.unwrap().0, &answer).await };
         assert_eq!(tokio::join!(check(to, keys), served).0, expected, "{keys}: {answer:.30}");
@@ -58,6 +66,27 @@ async fn a_probe_over_tcp_names_what_is_wrong_with_the_answer() {
     let deaf = TcpSocket::new_v4().unwrap();
     deaf.bind(LOCAL.parse().unwrap()).unwrap();
     assert_eq!(check(deaf.local_addr().unwrap(), "kind = 'tcp'").await, Err(Refused));
+}
+
+#[tokio::test]
+async fn a_probe_sends_its_proxy_header_method_headers_and_body() {
+    let listener = TcpListener::bind(LOCAL).await.unwrap();
+    let to = listener.local_addr().unwrap();
+    let served = async {
+        let (mut stream, from) = listener.accept().await.unwrap();
+        let mut request = Vec::new();
+        BufReader::new(&mut stream).read_until(b'!', &mut request).await.unwrap();
+        stream.write_all(b"HTTP/1.0 200 OK\r\n\r\n").await.unwrap();
+        (String::from_utf8(request).unwrap(), from.port())
+    };
+    let keys = "kind = 'http'\nproxy_protocol = 1\nmethod = 'POST'\nsend = 'up!'\n\
+                headers = ['host: shop.test:81', 'X-A: 1', 'X-A: 2']";
+    let (finding, (request, port)) = tokio::join!(check(to, keys), served);
+    let start = format!("PROXY TCP4 127.0.0.1 127.0.0.1 {port} {}\r\nPOST / ", to.port());
+    assert!(finding.is_ok() && request.starts_with(&start), "{request}");
+    for part in ["Host: ", "Host: shop.test:81\r", "X-A: 1\r\nX-A: 2\r", "Length: 3\r\n\r\nup!"] {
+        assert_eq!(request.matches(part).count(), 1, "{part}: {request}");
+    }
 }
 
 #[tokio::test]

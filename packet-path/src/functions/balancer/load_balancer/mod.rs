@@ -20,7 +20,7 @@
 //!
 //! ```text
 //! byte  0                 16         18     19     20     24      32         40    48
-//!       address           port       phase  memo   zero   epoch   revision   tag   counts
+//!       address           port       phase  memo   tries  epoch   revision   tag   counts
 //!       16, IPv4-mapped   2, network 1      1      4      8, LE   8, LE      8     16
 //! ```
 //!

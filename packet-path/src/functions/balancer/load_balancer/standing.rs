@@ -1,6 +1,7 @@
 //! What a node knows about a backend besides its settings. One task writes it, and pipes read it.
 
 use core::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use nearstate_store::Time;
 
 /// A backend's health and load. Each is one word, so a pipe never sees half of a change.
 #[derive(Debug, Default)]
@@ -10,6 +11,8 @@ pub struct Standing {
     load: AtomicU64,
     /// The part of its weight that a decision of the feedback has taken, in percent.
     cut: AtomicU8,
+    /// The end of its slow start, by this node's clock.
+    warm_at: AtomicU64,
 }
 
 /// The effect of the cluster's verdicts on one backend.
@@ -19,6 +22,8 @@ pub(crate) struct Health {
     pub(crate) revision: u64,
     /// Whether flows must stay away from the backend.
     pub(crate) is_avoided: bool,
+    /// Whether it has yet to pass a probe. It keeps its flows, and gets no new ones.
+    pub(crate) is_waiting: bool,
 }
 
 /// The last count of a backend's connections.
@@ -35,12 +40,29 @@ impl Standing {
     #[inline]
     pub(crate) fn health(&self) -> Health {
         let word = self.health.load(Ordering::Relaxed);
-        Health { revision: word >> 1, is_avoided: word & 1 == 1 }
+        Health { revision: word >> 2, is_avoided: word & 1 == 1, is_waiting: word & 2 == 2 }
     }
 
     /// Replaces the health, unless that is of a newer revision.
-    pub(crate) fn set_health(&self, Health { revision, is_avoided }: Health) {
-        self.health.fetch_max(revision << 1 | u64::from(is_avoided), Ordering::Relaxed);
+    pub(crate) fn set_health(&self, Health { revision, is_avoided, is_waiting }: Health) {
+        let word = revision << 2 | u64::from(is_waiting) << 1 | u64::from(is_avoided);
+        self.health.fetch_max(word, Ordering::Relaxed);
+    }
+
+    /// Whether the verdicts let the backend have new flows.
+    #[inline]
+    pub(crate) fn is_up(&self) -> bool {
+        let health = self.health();
+        !health.is_avoided && !health.is_waiting
+    }
+
+    #[inline]
+    pub(crate) fn warm_at(&self) -> Time {
+        Time(self.warm_at.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_warm_at(&self, end: Time) {
+        self.warm_at.store(end.0, Ordering::Relaxed);
     }
 
     #[inline]

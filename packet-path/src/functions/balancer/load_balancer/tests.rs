@@ -18,10 +18,9 @@ const CLIENT: &str = "192.0.2.1:5000";
 /// Returns the configuration of one TCP service with this epoch. Its backends are 10.0.1.N:8080
 /// with these weights.
 fn config(backends: &[(u8, u16)], epoch: u64) -> ChainConfig {
-    let backends = backends.iter().map(|(last, weight)| BackendConfig {
-        endpoint: ([10, 0, 1, *last], 8080).into(),
-        weight: *weight,
-    });
+    let backends = backends
+        .iter()
+        .map(|(last, weight)| BackendConfig::new(([10, 0, 1, *last], 8080).into(), *weight));
     let service =
         ServiceConfig::new(ServiceProtocol::Tcp, VIRTUAL.parse().unwrap(), backends.collect());
     let mut config = ChainConfig::named(&["load-balancer"]).unwrap();

@@ -26,6 +26,7 @@ pub(super) const STATES: &[State] = &[
         "The other port under which the chain sees a client.",
     ),
     state(ALIAS_PORT, "alias-port", "The client that holds such a port."),
+    super::proxy::GAP,
 ];
 
 /// Returns the key of the flow's other entry. `to` is the endpoint in this entry's value.

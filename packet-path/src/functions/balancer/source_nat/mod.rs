@@ -10,6 +10,7 @@
 mod aliases;
 mod entries;
 mod ports;
+mod proxy;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -44,8 +45,8 @@ pub(crate) static SOURCE_NAT: Definition =
         .in_phase(extension::Phase::Translation)
         .part_of("load-balancer")
         .states(entries::STATES)
-        .counters(&[GIVEN])
-        .reasons(&[EXHAUSTED])
+        .counters(&[GIVEN, proxy::DELIVERED])
+        .reasons(&[EXHAUSTED, proxy::MISSING])
         .losses(&[Loss::of_node("no port of source NAT")]);
 
 fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
@@ -73,6 +74,7 @@ fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
     let timeouts = setup.chain().timeouts;
     let level = setup.built().level();
     setup.wrap_all(SourceNat { services, seed: section.seed, timeouts, level });
+    proxy::build(setup);
     Ok(())
 }
 

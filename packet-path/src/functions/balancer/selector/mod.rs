@@ -6,21 +6,25 @@
 //! **Invariant:** A client's endpoint reaches a backend through one service at a time, because the
 //! answers name no service. Test: `a_shared_backend_answers_as_the_service_of_each_flow`.
 
+mod memo;
+mod retry;
+
 use super::choice::Candidates;
-use super::{BACKEND_DOWN, BACKEND_TAKEN, SERVICE_DOWN, settings};
+use super::policy::{Policy, endpoint};
+use super::{affinity, settings};
 use crate::chain::Function;
-use crate::config::chain::{BalancingMethod, ServiceConfig};
-use crate::extension::{Call, Halt, PacketFunction, Reason, SettingsError, Setup};
+use crate::config::chain::BalancingMethod;
+use crate::extension::{Call, Halt, PacketFunction, SettingsError, Setup};
 use crate::functions::balancer::balanced_life::{self, Turn};
 use crate::functions::balancer::load_balancer::entries::{Chosen, ClientFlow, REVISION_WORD};
 use crate::functions::balancer::load_balancer::{Choice, LoadBalancer, Phase, Table, segment};
 use crate::packet::headers::tcp::Segment;
 use crate::packet::parsed::Transport;
 use crate::siphash::siphash;
-use crate::verdict::DropReason;
-use core::ops::Range;
+use memo::Memo;
 use nearstate_placement::Side;
 use nearstate_store::{Condition, Endpoint, Entry, Write};
+use retry::Retry;
 use std::collections::BTreeMap;
 
 /// The stage around the load balancer.
@@ -29,69 +33,31 @@ struct Selector {
     /// The services that need more than a hash, by protocol and endpoint.
     policies: BTreeMap<(u8, Endpoint), Policy>,
     memory_words: usize,
-}
-
-/// How one service treats its flows.
-#[derive(Debug)]
-struct Policy {
-    method: BalancingMethod,
-    keeps_connections: bool,
-    shares_backends: bool,
-    /// Whether the choice follows more than a hash of the flow and the settings.
-    is_adaptive: bool,
-    /// The words of a pipe's memory for least connections, one for each backend.
-    picks: Range<usize>,
-    backend_down: Reason,
-    service_down: Reason,
-    backend_taken: Reason,
+    has_retries: bool,
 }
 
 pub(super) fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
     let Some(section) = &setup.chain().load_balancer else { return Ok(()) };
-    settings::check(&section.service)?;
+    settings::check(setup.chain())?;
     let shared = section.shared_backends();
-    let mut selector = Selector { policies: BTreeMap::new(), memory_words: 0 };
+    let has_retries = section.service.iter().any(|service| service.retries > 0);
+    let mut selector = Selector { policies: BTreeMap::new(), memory_words: 0, has_retries };
     for service in &section.service {
-        let mut backends = service.backends.iter();
-        let shares = backends.any(|it| shared.contains(&(service.protocol.number(), it.endpoint)));
-        if shares || service.check.is_some() || is_adaptive(service, setup) {
-            selector.add(service, shares, setup);
+        let protocol = service.protocol.number();
+        let shares = service.backends.iter().any(|it| shared.contains(&(protocol, it.endpoint)));
+        if let Some(policy) = Policy::of(service, shares, selector.memory_words, setup) {
+            selector.memory_words = policy.picks.end;
+            selector.policies.insert((protocol, endpoint(service.address)), policy);
         }
     }
     if !selector.policies.is_empty() {
         setup.wrap_whole(selector);
     }
+    affinity::build(setup);
     Ok(())
 }
 
-fn is_adaptive(service: &ServiceConfig, setup: &Setup<'_>) -> bool {
-    service.method != BalancingMethod::Hash || setup.chain().function_names().contains(&"feedback")
-}
-
 impl Selector {
-    fn add(&mut self, service: &ServiceConfig, shares_backends: bool, setup: &mut Setup<'_>) {
-        let ServiceConfig { protocol, address, method, .. } = *service;
-        let first_word = self.memory_words;
-        if method == BalancingMethod::LeastConnections {
-            self.memory_words += service.backends.len();
-        }
-        let is_adaptive = is_adaptive(service, setup);
-        let label = format!("{} {address}", protocol.name());
-        let mut reason = |term| setup.labelled_reason(term, &label).of_class(DropReason::NoBackend);
-        let policy = Policy {
-            method,
-            keeps_connections: service.check.as_ref().is_some_and(|it| it.keeps_connections),
-            shares_backends,
-            is_adaptive,
-            picks: first_word..self.memory_words,
-            backend_down: reason(&BACKEND_DOWN),
-            service_down: reason(&SERVICE_DOWN),
-            backend_taken: reason(&BACKEND_TAKEN),
-        };
-        let endpoint = Endpoint::new(address.ip(), address.port());
-        self.policies.insert((protocol.number(), endpoint), policy);
-    }
-
     /// Returns the request in a packet. Answers, errors and resets never choose a backend.
     fn request<'a, 'c: 'a>(&'a self, call: &Call<'c>) -> Option<Request<'a>> {
         let packet = call.packet();
@@ -100,7 +66,16 @@ impl Selector {
         if packet.side == Side::Inside || is_error || segment == Some(Segment::Reset) {
             return None;
         }
-        let flow = ClientFlow::of(packet);
+        self.request_of(call, ClientFlow::of(packet), segment)
+    }
+
+    #[inline(always)]
+    fn request_of<'a, 'c: 'a>(
+        &'a self,
+        call: &Call<'c>,
+        flow: ClientFlow,
+        segment: Option<Segment>,
+    ) -> Option<Request<'a>> {
         let policy = self.policies.get(&(flow.protocol, flow.service))?;
         let balancer = call.built_in().iter().find_map(|function| match function {
             Function::LoadBalancer(balancer) => Some(balancer),
@@ -113,11 +88,20 @@ impl Selector {
 
 impl PacketFunction for Selector {
     fn process(&self, call: &mut Call<'_>) -> Result<(), Halt> {
-        let Some(request) = self.request(call) else { return call.inner() };
+        let Some(request) = self.request(call) else {
+            if self.has_retries {
+                self.hide_refusal(call)?;
+            }
+            return call.inner();
+        };
+        if request.policy.method == BalancingMethod::EachDatagram {
+            return request.send_datagram(call);
+        }
         let entry = call.peek(call.slot(), &request.flow.key())?;
+        let retry = if self.has_retries { request.retry(call, entry.as_ref())? } else { None };
         match &entry {
-            Some(entry) if request.keeps_backend(call, entry)? => call.inner(),
-            old => request.choose(call, old.as_ref()),
+            Some(entry) if retry.is_none() && request.keeps_backend(call, entry)? => call.inner(),
+            old => request.choose(call, old.as_ref(), retry),
         }
     }
 
@@ -207,8 +191,13 @@ impl Request<'_> {
     }
 
     /// Gives the flow a backend, in place of that in its `old` entry.
-    fn choose(&self, call: &mut Call<'_>, old: Option<&Entry>) -> Result<(), Halt> {
-        let number = self.free_backend(call)?;
+    fn choose(
+        &self,
+        call: &mut Call<'_>,
+        old: Option<&Entry>,
+        retry: Option<Retry>,
+    ) -> Result<(), Halt> {
+        let number = self.free_backend(call, retry)?;
         let backend = self.table.backends[number].endpoint;
         if old.is_some_and(|old| Choice::decode(&old.value).to == backend) {
             if self.segment == Some(Segment::Syn) {
@@ -229,23 +218,62 @@ impl Request<'_> {
             }
             step
         })?;
+        if let Some(retry) = retry {
+            retry.note(call, &self.flow.reply_key(backend));
+        }
         call.decisions().balancing = Some(step);
         call.packet_mut().tuple_mut().destination = backend;
         Ok(())
     }
 
+    /// Gives one datagram a backend. The flow has only an entry for the answers of each backend.
+    fn send_datagram(&self, call: &mut Call<'_>) -> Result<(), Halt> {
+        let backend = self.table.backends[self.free_backend(call, None)?].endpoint;
+        let key = self.flow.reply_key(backend);
+        let found = call.read(call.slot(), &key)?;
+        if found.is_none_or(|entry| Choice::decode(&entry.value).to != self.flow.service) {
+            let epoch = self.balancer.epoch();
+            let choice = Choice { to: self.flow.service, phase: Phase::Plain, epoch };
+            let unchanged = |entry: Entry| Condition::Version(key, entry.version);
+            call.request(|changes| {
+                changes.conditions.push(found.map_or(Condition::Absent(key), unchanged));
+                changes.writes.push(choice.put(key, self.balancer.timeouts()));
+            })?;
+        }
+        call.keep_from_cache();
+        call.packet_mut().tuple_mut().destination = backend;
+        Ok(())
+    }
+
+    fn candidates(&self, call: &Call<'_>) -> Candidates<'_> {
+        Candidates::new(self.table, self.policy, call.now())
+    }
+
     /// Returns the method's backend, or its second choice if the client uses the first otherwise.
-    fn free_backend(&self, call: &mut Call<'_>) -> Result<usize, Halt> {
-        let all = Candidates { table: self.table, except: None };
-        let first = self.by_method(call, all).ok_or(self.policy.service_down.reject())?;
+    fn free_backend(&self, call: &mut Call<'_>, retry: Option<Retry>) -> Result<usize, Halt> {
+        let all = self.candidates(call).without(retry.map(|it| it.failed));
+        let hash = self.hash();
+        let remembered = self.remembered(call)?.filter(|backend| all.contains(*backend));
+        let first = remembered.or_else(|| match retry {
+            Some(retry) => all.after(retry.failed),
+            None => self.by_method(call, all, hash),
+        });
+        let first = first.ok_or(self.policy.service_down.reject())?;
         if self.claims(call, first)? {
             return Ok(first);
         }
-        let may_differ = !self.policy.method.keeps_clients();
-        match (Candidates { except: Some(first), ..all }).by_hash(self.hash()) {
+        let may_differ = !self.policy.method.keeps_clients() && !self.policy.has_affinity;
+        match all.without(Some(first)).by_hash(hash) {
             Some(second) if may_differ && self.claims(call, second)? => Ok(second),
             _ => Err(self.policy.backend_taken.reject()),
         }
+    }
+
+    fn remembered(&self, call: &mut Call<'_>) -> Result<Option<usize>, Halt> {
+        if !self.policy.has_affinity {
+            return Ok(None);
+        }
+        Ok(affinity::backend_of(call, self.flow)?.and_then(|it| self.table.number_of(&it)))
     }
 
     fn hash(&self) -> u64 {
@@ -255,17 +283,26 @@ impl Request<'_> {
         }
     }
 
-    fn by_method(&self, call: &mut Call<'_>, candidates: Candidates<'_>) -> Option<usize> {
-        if self.policy.method != BalancingMethod::LeastConnections {
-            return candidates.by_hash(self.hash());
+    fn by_method(
+        &self,
+        call: &mut Call<'_>,
+        candidates: Candidates<'_>,
+        hash: u64,
+    ) -> Option<usize> {
+        if self.policy.picks.is_empty() {
+            return candidates.by_hash(hash);
         }
         // A packet may pass several times before its commit, and must count once.
-        let earlier = (*call.memo() as usize).checked_sub(1);
-        let least = earlier.filter(|backend| candidates.contains(*backend)).or_else(|| {
-            candidates.least_loaded(self.hash(), call.memory().get_mut(self.policy.picks.clone())?)
-        })?;
-        *call.memo() = least as u32 + 1;
-        Some(least)
+        let memo = Memo::of(call);
+        let picked = memo.picked.filter(|backend| candidates.contains(*backend)).or_else(|| {
+            let picks = call.memory().get_mut(self.policy.picks.clone())?;
+            match self.policy.method {
+                BalancingMethod::LeastConnections => candidates.least_loaded(hash, picks),
+                _ => candidates.in_turn(picks),
+            }
+        });
+        Memo { picked, ..memo }.keep(call);
+        picked
     }
 
     /// Whether the client may have this backend. Removes its ended flow through another service.

@@ -1,0 +1,183 @@
+//! A service of the load balancer, and its backends.
+
+use super::{BalancingMethod, ChainConfig, CheckConfig, CheckKind, branches};
+use crate::duration;
+use crate::packet::proxy_header::ProxyVersion;
+use core::net::{IpAddr, SocketAddr};
+use serde::{Deserialize, Serialize};
+
+/// A service of the load balancer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ServiceConfig {
+    /// The transport protocol.
+    pub protocol: ServiceProtocol,
+    /// The virtual endpoint, such as `203.0.113.80:443`.
+    pub address: SocketAddr,
+    /// The backends that serve it.
+    pub backends: Vec<BackendConfig>,
+    /// How a new flow gets its backend.
+    #[serde(default, skip_serializing_if = "BalancingMethod::is_default")]
+    pub method: BalancingMethod,
+    /// The health check of the backends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<CheckConfig>,
+    /// The addresses that backends see in place of the clients'. Without any they see the clients.
+    #[serde(default, deserialize_with = "branches::addresses")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub source_nat: Vec<IpAddr>,
+    /// The version of the PROXY header that tells backends the client's address.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub proxy_protocol: Option<ProxyVersion>,
+    /// How many other backends a connection tries if one refuses or ignores its SYN.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retries: u8,
+    /// Whether all backups stand in together. Otherwise only the first that is up does.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub all_backups: bool,
+    /// The time in which a backend that is new or up again reaches its weight.
+    #[serde(default, deserialize_with = "duration::seconds", skip_serializing_if = "is_default")]
+    pub slow_start_s: u32,
+    /// How long after its last new flow a client's address keeps its backend.
+    #[serde(default, deserialize_with = "duration::seconds", skip_serializing_if = "is_default")]
+    pub affinity_s: u32,
+}
+
+impl ServiceConfig {
+    /// Creates a service with the defaults of all other keys.
+    #[must_use]
+    pub fn new(
+        protocol: ServiceProtocol,
+        address: SocketAddr,
+        backends: Vec<BackendConfig>,
+    ) -> Self {
+        Self {
+            protocol,
+            address,
+            backends,
+            method: BalancingMethod::default(),
+            check: None,
+            source_nat: Vec::new(),
+            proxy_protocol: None,
+            retries: 0,
+            all_backups: false,
+            slow_start_s: 0,
+            affinity_s: 0,
+        }
+    }
+
+    /// Returns the check of one backend, with its port and its PROXY header decided.
+    #[doc(hidden)]
+    pub fn check_of(&self, backend: &BackendConfig) -> Option<CheckConfig> {
+        let mut check = self.check.clone()?;
+        check.port = backend.check_port.or(check.port);
+        let has_own_port = check.port.is_some_and(|port| port != backend.endpoint.port());
+        if !has_own_port && check.kind != CheckKind::Udp {
+            check.proxy_protocol = check.proxy_protocol.or(self.proxy_protocol);
+        }
+        Some(check)
+    }
+
+    /// Whether a backend gets no flows before it has passed a probe.
+    #[doc(hidden)]
+    pub fn starts_down(&self) -> bool {
+        self.check.as_ref().is_some_and(|check| check.starts_down)
+    }
+
+    /// Returns the first key that nodes below level 3 cannot read.
+    #[doc(hidden)]
+    pub fn needs_level_3(&self) -> Option<&'static str> {
+        let keys = [
+            ("the method client-host", self.method == BalancingMethod::ClientHost),
+            ("the method round-robin", self.method == BalancingMethod::RoundRobin),
+            ("the method each-datagram", self.method == BalancingMethod::EachDatagram),
+            ("`proxy_protocol`", self.proxy_protocol.is_some()),
+            ("`retries`", self.retries > 0),
+            ("`backup`", self.all_backups || self.backends.iter().any(|it| it.backup)),
+            ("`check_port`", self.backends.iter().any(|it| it.check_port.is_some())),
+            ("`slow_start_s`", self.slow_start_s > 0),
+            ("`affinity_s`", self.affinity_s > 0),
+        ];
+        let own = keys.into_iter().find_map(|(key, is_used)| is_used.then_some(key));
+        own.or_else(|| self.check.as_ref()?.needs_level_3())
+    }
+}
+
+/// The protocol of a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ServiceProtocol {
+    /// TCP.
+    Tcp,
+    /// UDP.
+    Udp,
+}
+
+impl ServiceProtocol {
+    /// Returns the name in configurations.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Tcp => "tcp",
+            Self::Udp => "udp",
+        }
+    }
+
+    /// Returns the IP protocol number.
+    #[must_use]
+    pub const fn number(self) -> u8 {
+        match self {
+            Self::Tcp => 6,
+            Self::Udp => 17,
+        }
+    }
+}
+
+/// A backend of a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BackendConfig {
+    /// The endpoint that the backend listens on.
+    pub endpoint: SocketAddr,
+    /// The backend's weight relative to the others. 0 drains it.
+    #[serde(default = "weight")]
+    pub weight: u16,
+    /// Whether it gets new flows only while all other backends are down or drained.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub backup: bool,
+    /// The port of its probes, in place of that of the check.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub check_port: Option<u16>,
+}
+
+const fn weight() -> u16 {
+    1
+}
+
+/// Nodes of earlier releases cannot read newer keys, so their defaults are not written.
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl BackendConfig {
+    /// Creates a backend with the defaults of all other keys.
+    #[must_use]
+    pub const fn new(endpoint: SocketAddr, weight: u16) -> Self {
+        Self { endpoint, weight, backup: false, check_port: None }
+    }
+}
+
+impl ChainConfig {
+    /// Returns the first setting that a router with one interface cannot serve.
+    #[doc(hidden)]
+    pub fn needs_two_sides(&self) -> Option<&'static str> {
+        let shows_clients = self.services().iter().any(|it| it.source_nat.is_empty());
+        let reasons = [
+            ("a NAT", self.nat.is_some() || self.nat64.is_some()),
+            ("a zone or an uplink", !self.zones.is_empty() || !self.uplinks.is_empty()),
+            ("a chain without `load-balancer`", self.load_balancer.is_none()),
+            ("a service without `source_nat`", shows_clients),
+        ];
+        reasons.into_iter().find_map(|(reason, applies)| applies.then_some(reason))
+    }
+}
