@@ -424,8 +424,14 @@ fn only_a_balancer_with_source_nat_may_have_one_interface() {
     let text = &toml_blocks("one-interface.md")[0];
     let config = NodeConfig::parse(text).unwrap();
     assert_eq!(NodeConfig::parse(&config.to_text()).unwrap(), config);
+    let beside = NodeConfig::parse(&text.replace(".22:", ".12:")).unwrap();
+    let warnings = [&config, &beside].map(nearstate_nf_node::config::warnings::of);
+    assert!(warnings[0].is_empty() && warnings[1][0].contains("veth"), "{warnings:?}");
     for (old, new, said) in [
-        ("source_nat", "#", "a service without `source_nat`"),
+        ("source_nat", "#", "missing at the service 10.0.0.80:5432"),
+        (".80:", ".11:", "free addresses"),
+        (".81/", ".12/", "free addresses"),
+        (".81\"", ".13\"", "free addresses"),
         ("\"eth0\"", "'eth0', outside = 'eth1'", "two interfaces"),
         ("[chain]", "[router.outside]\naddresses = ['192.0.2.1/24']\n[chain]", "port.outside"),
     ] {

@@ -7,7 +7,7 @@ mod lists;
 mod routes;
 mod unused;
 
-use crate::config::chain::{ChainConfig, ServiceTimeoutConfig};
+use crate::config::chain::{ChainConfig, ServiceConfig, ServiceTimeoutConfig};
 use crate::config::dead_rules;
 use crate::config::node::{Durability, NodeConfig};
 use crate::config::router::RouterConfig;
@@ -28,6 +28,7 @@ pub fn of(config: &NodeConfig) -> Vec<String> {
         ));
     }
     all.extend(unused::of(config));
+    all.extend(backend_beside_node(config));
     all.extend(config.router.iter().flat_map(|router| routes::of(router, &config.chain)));
     all
 }
@@ -50,6 +51,7 @@ pub fn of_chain(chain: &ChainConfig) -> Vec<String> {
         },
     ));
     all.extend(unused::of_mapping(chain));
+    all.extend(chain.services().iter().filter_map(unchecked_backup));
     all.extend(chain.timeouts.below_rfcs().map(|LifetimeError { key, found, least, .. }| {
         format!(
             "`chain.timeouts.{key}` is {found}, and hosts expect at least {least}: a flow with \
@@ -58,6 +60,26 @@ pub fn of_chain(chain: &ChainConfig) -> Vec<String> {
     }));
     all.extend(chain.service_timeouts.iter().filter_map(short_service));
     all
+}
+
+/// Probes reach such a backend, so nothing else tells why its clients hang.
+fn backend_beside_node(config: &NodeConfig) -> Option<String> {
+    config.router.as_ref().filter(|router| router.has_one_side())?;
+    let mut backends = config.chain.services().iter().flat_map(|it| &it.backends);
+    let backend = backends.find(|it| config.hosts().any(|host| host == it.endpoint.ip()))?.endpoint;
+    Some(format!(
+        "the backend {backend} is on the host of a node, which reaches it only if `port.inside` is \
+         a veth at the host's bridge (docs/one-interface.md)"
+    ))
+}
+
+fn unchecked_backup(service: &ServiceConfig) -> Option<String> {
+    (service.check.is_none() && service.backends.iter().any(|it| it.backup)).then(|| {
+        format!(
+            "the service {} has no `check`, so its backups stand in for no failure",
+            service.address
+        )
+    })
 }
 
 /// Warns about a service with a lifetime below that of the RFCs.

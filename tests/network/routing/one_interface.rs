@@ -10,6 +10,7 @@ use std::net::TcpStream;
 use std::process::Stdio;
 
 const PAGE: &str = include_str!("../../../docs/one-interface.md");
+const TARGET: &str = "--node 10.0.0.11:7001 --cluster database --key-file key";
 
 /// Returns the first block of the page in a language.
 fn block(language: &str) -> &'static str {
@@ -75,8 +76,7 @@ impl Site {
     }
 
     fn until_status(&self, is_so: impl Fn(&[Value]) -> bool) {
-        let target = "--node 10.0.0.11:7001 --cluster database --key-file key";
-        self.until("n1", &format!("{PROGRAM} status --json {target}"), |said| {
+        self.until("n1", &format!("{PROGRAM} status --json {TARGET}"), |said| {
             let status: Value = serde_json::from_str(said).unwrap();
             let nodes = status["nodes"].as_array().unwrap();
             let mut shards = nodes.iter().flat_map(|it| it["shards"].as_array()).flatten();
@@ -150,6 +150,9 @@ fn nginx_learns_each_client_and_connections_survive_the_active_host() {
         let most = |name: &str| nodes.iter().filter_map(|it| it["counters"][name].as_u64()).max();
         most("kernel_packets") > Some(100)
     });
+    site.write("wrong", &WEB.replace(".80:1", ".12:1"));
+    let (_, said) = site.rig.attempt("n1", &format!("{PROGRAM} config apply wrong {TARGET}"));
+    assert!(said.contains("10.0.0.12 is the address of a node's host"), "{said}");
     site.lose_active_host();
     streams.iter().for_each(ask_nginx);
     ask_nginx(&connect(&site, 1));

@@ -124,10 +124,16 @@ async fn try_change(
     let checked = world::compute(async move {
         check_document(&known, &document, &contents, layout.as_deref(), slots, has_flows)
     });
-    let Checked { effects, address_plan, added, addresses } =
+    let Checked { effects, address_plan, added, addresses, one_sided } =
         checked.await.map_err(Refusal::for_now)??;
     if let Some((tenant, prefix)) = others.roster.claimant(&addresses, DEFAULT_TENANT) {
         let reason = format!("{prefix} overlaps an address of the tenant {tenant}: choose others");
+        return Err(Refusal::for_good(reason).into());
+    }
+    let map = cluster.view.map();
+    let hosts = map.members.iter().filter(|it| it.state.is_live()).map(|it| it.address.ip());
+    if let Some(host) = one_sided.and_then(|chain| chain.displaced_host(hosts)) {
+        let reason = format!("{host} is the address of a node's host: choose a free one");
         return Err(Refusal::for_good(reason).into());
     }
     new_functions::check_members(cluster, &added).await?;
@@ -153,6 +159,8 @@ struct Checked {
     added: Vec<&'static str>,
     /// The addresses that no tenant may have.
     addresses: Vec<Prefix>,
+    /// The new chain, if the node has one interface, and so may share its network with the hosts.
+    one_sided: Option<crate::ChainConfig>,
 }
 
 /// Refuses a document that does not fit into a log entry with its plan for addresses.
@@ -194,5 +202,7 @@ fn check_document(
     let address_plan = planned.tables.text_with(&planned.plan);
     check_size(document, &address_plan)?;
     let addresses = [addresses_in(&new), new.inside.clone()].concat();
-    Ok(Checked { effects, address_plan, added: new_functions::added(&now.newest, &new), addresses })
+    let added = new_functions::added(&now.newest, &new);
+    let one_sided = layout.is_some_and(|it| it.has_one_side).then_some(new);
+    Ok(Checked { effects, address_plan, added, addresses, one_sided })
 }

@@ -168,6 +168,14 @@ impl BackendConfig {
 }
 
 impl ChainConfig {
+    /// Returns the first of these hosts that would lose its address to a service or to source NAT.
+    #[doc(hidden)]
+    pub fn displaced_host(&self, mut hosts: impl Iterator<Item = IpAddr>) -> Option<IpAddr> {
+        let takes =
+            |it: &ServiceConfig, host| it.address.ip() == host || it.source_nat.contains(&host);
+        hosts.find(|host| self.services().iter().any(|service| takes(service, *host)))
+    }
+
     /// Returns the first setting that a router with one interface cannot serve.
     #[doc(hidden)]
     pub fn needs_two_sides(&self) -> Option<&'static str> {

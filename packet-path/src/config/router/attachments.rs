@@ -92,14 +92,36 @@ impl<'a> Named<'a> {
 }
 
 impl NodeConfig {
+    /// Returns the addresses of this node's host, and of those of its seeds.
+    pub(in crate::config) fn hosts(&self) -> impl Iterator<Item = IpAddr> {
+        self.seeds().iter().chain([&self.listen]).map(|it| it.ip())
+    }
+
+    fn check_one_side(&self, router: &RouterConfig) -> Result<(), NodeConfigError> {
+        if let Some(service) = self.chain.services().iter().find(|it| it.source_nat.is_empty()) {
+            let found = format!("missing at the service {}", service.address);
+            return Err(range("source_nat", &found, "there, unless the node has [router.outside]"));
+        }
+        if let Some(setting) = self.chain.needs_two_sides() {
+            return Err(range("router.outside", &"missing", &format!("there for {setting}")));
+        }
+        let is_shared =
+            |host: &IpAddr| router.inside.addresses.iter().any(|it| it.address == *host);
+        let Some(host) = self.chain.displaced_host(self.hosts()).or(self.hosts().find(is_shared))
+        else {
+            return Ok(());
+        };
+        let key = if host == self.listen.ip() { "listen" } else { "seeds" };
+        let expected = "the host's alone: give services, `source_nat` and [router] free addresses";
+        Err(range(key, &host, expected))
+    }
+
     /// Checks `[router]`, and that the node has one if its chain needs it.
     pub(in crate::config) fn check_router(&self) -> Result<(), NodeConfigError> {
         if let Some(router) = &self.router {
             router.check_attachments(self.port_names())?;
-            if router.has_one_side()
-                && let Some(setting) = self.chain.needs_two_sides()
-            {
-                return Err(range("router.outside", &"missing", &format!("there for {setting}")));
+            if router.has_one_side() {
+                self.check_one_side(router)?;
             }
             router.check()?;
             router.check_sessions()?;

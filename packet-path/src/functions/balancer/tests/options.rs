@@ -49,6 +49,16 @@ fn backups_stand_in_by_their_order_and_keep_their_connections() {
 }
 
 #[test]
+fn a_backup_without_a_check_causes_a_warning() {
+    let counts = ["", CHECK].map(|keys| {
+        let text = document(&service(WEB, &[1, 5], keys).replace("= 5", "= 5, backup = true"));
+        let all = crate::config::warnings::of_chain(&ClusterDocument::parse(&text).unwrap().chain);
+        all.iter().filter(|it| it.contains("backups")).count()
+    });
+    assert_eq!(counts, [1, 0]);
+}
+
+#[test]
 fn a_backend_that_starts_down_keeps_its_flows_and_gets_new_ones_after_its_verdict() {
     let check = "check = { starts_down = true, when_all_down = 'reject' }";
     let mut site = Site::new(&service(WEB, &[1, 1], check));
