@@ -536,7 +536,7 @@ pub(super) fn shop() -> String {
          pool = [{{ name = 'web', addresses = ['203.0.113.28'], match = ['out tcp port 80'] }}]\n\
          [[chain.load_balancer.service]]\n\
          protocol = 'tcp'\naddress = '{}'\nbackends = [{{ endpoint = '10.1.0.2:7000' }}]\n\
-         check = {{ fall = 20, starts_down = true, when_all_down = 'reject' }}\n",
+         check = {{ fall = 20, when_all_down = 'reject' }}\n",
         SHOP.vlan, SHOP.gateway, TO_SHOP.destination
     )
 }

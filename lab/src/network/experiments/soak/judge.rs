@@ -21,7 +21,8 @@ const STALL_SLACK_MS: u64 = 2_000;
 const MEMORY_SLACK_BYTES: u64 = 16 << 20;
 const MEMORY_SLACK_PERCENT: u64 = 10;
 const DESCRIPTOR_SLACK: u64 = 8;
-const THREAD_SLACK: u64 = 4;
+/// Pools start threads when they first need them, and keep idle ones.
+const THREAD_SLACK: u64 = 8;
 
 /// One row of the report.
 #[derive(Clone, Debug, Serialize)]
@@ -376,7 +377,7 @@ mod tests {
         assert_eq!(memory, ["n1: memory, MiB"]);
         let descriptors = failed_after_growth(1, |it, second| it.descriptors += second / 5);
         assert_eq!(descriptors, ["n1: descriptors"]);
-        assert_eq!(failed_after_growth(0, |it, second| it.threads += second / 40), ["n1: threads"]);
+        assert_eq!(failed_after_growth(0, |it, second| it.threads += second / 20), ["n1: threads"]);
     }
 
     #[test]
