@@ -61,6 +61,8 @@ impl Script for Limited {
         match (&verdict.fate, verdict.step.number == MODEST) {
             (Fate::Left(..), false) => self.passed.push(verdict.clone()),
             (Fate::Left(..), true) | (Fate::Dropped("rate-limited"), false) => {}
+            // Copies that have waited through an outage pass together, and exceed the burst.
+            (Fate::Dropped("rate-limited"), true) if verdict.copies > BURST => {}
             _ => hosts.report(verdict.to_string()),
         }
     }

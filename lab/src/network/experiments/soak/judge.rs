@@ -21,7 +21,7 @@ const STALL_SLACK_MS: u64 = 2_000;
 const MEMORY_SLACK_BYTES: u64 = 16 << 20;
 const MEMORY_SLACK_PERCENT: u64 = 10;
 const DESCRIPTOR_SLACK: u64 = 8;
-/// Pools start threads when they first need them, and keep idle ones.
+/// Most nodes gain four or five threads once in their life, and then stay at that count.
 const THREAD_SLACK: u64 = 8;
 
 /// One row of the report.
