@@ -189,7 +189,7 @@ fn start_databases(site: &mut Site) {
 }
 
 #[test]
-#[ignore = "needs PostgreSQL: .ci/long programs"]
+#[ignore = "long: .ci/long programs"]
 fn only_the_primary_gets_connections_and_no_transaction_fails_with_the_active_host() {
     if !can_use(&["pgbench", "psql", "setpriv", "bridge", "sysctl"]) {
         return;
