@@ -2,6 +2,7 @@
 //!
 //! Each one asks several nodes and joins the answers. None changes anything.
 
+mod adoption;
 pub(crate) mod holders;
 pub(crate) mod mappings;
 pub(crate) mod pools;

@@ -47,12 +47,13 @@ pub use join::{
     previous_process as past,
 };
 pub use messages::detours::{DetourQuestion, DetourReport, DetourState, ShardDetours};
-pub use messages::drained_ports::recode_drained_ports;
 pub use messages::feedback::{
     Action as DecisionAction, Decision, FeedbackAnswer, FeedbackQuestion, FeedbackRefusal,
     Mode as FeedbackMode, Order as DecisionOrder, Party, REPORTS_MAX, Report as ServiceReport,
 };
 pub use messages::file_transfer::{FileMessage, FilePart, PartialFile};
+pub use messages::nat::adoption;
+pub use messages::nat::drained_ports::recode_drained_ports;
 pub use messages::node_steering::{NodeSteering, SteeringQuestion};
 pub use messages::routing_log::recode_routing_message;
 pub use messages::tenants::{

@@ -2,76 +2,48 @@
 
 use super::Cluster;
 use crate::functions::Adoption;
-use nearstate_nf_node::pipe::SteeredChain;
-use nearstate_store::host::clock::boot_now;
-use nearstate_store::link::{LinkCompletion, PipeLink};
-use nearstate_store::{Outcome, ShardId, Transaction, TransactionId};
+use crate::traffic::wires::Tenant;
+use core::net::SocketAddr;
+use nearstate_nf_node::service::adoption::{Adopted, AdoptionQuestion, OpenConnection};
+use nearstate_nf_node::service::typed::{About, TypedQuestion};
+use nearstate_store::Endpoint;
 use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 
-/// The operator's number among the clients of a process.
-const CLIENT: u64 = 7;
-const PATIENCE_MS: u64 = 200;
-/// Most transactions of one adoption.
-const STEPS_MAX: u64 = 2;
-
-/// The operator's links, and how far each adoption has come.
+/// The first answer of a node, by the number of the packet that waits for it.
 #[derive(Default)]
-pub(super) struct Adoptions {
-    /// By the number of the process.
-    links: BTreeMap<u64, Link>,
-    /// The decided transactions, by the number of the packet that waits for them.
-    decided: BTreeMap<u64, u64>,
-}
-
-struct Link {
-    link: PipeLink,
-    last: TransactionId,
-}
-
-impl Adoptions {
-    fn take_outcomes(&mut self) {
-        for Link { link, .. } in self.links.values_mut() {
-            while let Some(LinkCompletion::Transaction { token, outcome }) = link.poll() {
-                if matches!(outcome, Ok(Outcome::Committed(_) | Outcome::ConditionFailed(_))) {
-                    let decided = self.decided.entry(token / STEPS_MAX).or_default();
-                    *decided = (*decided).max(token % STEPS_MAX + 1);
-                }
-            }
-        }
-    }
-}
+pub(super) struct Adoptions(BTreeMap<u64, Arc<OnceLock<Vec<Adopted>>>>);
 
 impl Cluster {
-    /// Sends the next transaction of a packet's adoption. Returns true once all are decided.
-    pub(super) fn adopt(&mut self, packet: u64, Adoption { flow, external }: Adoption) -> bool {
-        self.adoptions.take_outcomes();
-        let settings = self.simulation.common.packets.as_ref().expect("a script has settings");
-        let steered = SteeredChain::new(settings.first.clone(), settings.steer_seed);
-        let steps = settings.first.adoption(steered.steering(), &flow, external);
-        let decided = self.adoptions.decided.get(&packet).copied().unwrap_or(0);
-        let next = steps.expect("the NAT can hold it").into_iter().nth(decided as usize);
-        next.map(|step| self.submit_anywhere(packet * STEPS_MAX + decided, step)).is_none()
-    }
-
-    fn submit_anywhere(&mut self, token: u64, mut step: Transaction) {
-        let map = self.simulation.common.maps.newest();
-        let shard = ShardId(map.slot_to_shard[usize::from(step.slot.0)]);
+    /// Asks any node for a packet's adoption. Returns true once one has answered.
+    pub(super) fn adopt(&mut self, packet: u64, adoption: Adoption) -> bool {
+        let Adoption { tenant, flow, external } = adoption;
+        let answer = self.adoptions.0.entry(packet).or_default().clone();
+        if answer.get().is_some() {
+            // After a refusal the script finds another external port, and reports that.
+            return true;
+        }
+        // A running question has the third reference.
+        if Arc::strong_count(&answer) > 2 {
+            return false;
+        }
+        let [inside, external, remote] = [flow.source, external, flow.destination]
+            .map(|end: Endpoint| SocketAddr::new(end.ip(), end.port));
+        let connection = OpenConnection { protocol: flow.protocol, inside, external, remote };
+        let question = AdoptionQuestion::AdoptConnections(vec![connection]);
+        let question = About { tenant: (tenant != Tenant::Default).then(|| tenant.id()), question };
         let processes = self.simulation.processes().map(|(_, process)| process);
         let started: Vec<_> = processes.filter(|process| process.has_started()).collect();
-        let Some(process) = started.get(self.dice.below(started.len().max(1) as u64) as usize)
-        else {
-            return;
-        };
-        let Link { link, last } = self.adoptions.links.entry(process.number).or_insert_with(|| {
-            let (client, link, _) = process.link(CLIENT);
-            Link { link, last: TransactionId { client, serial: 0 } }
-        });
-        last.serial += 1;
-        step.id = *last;
-        process.with_store(|_| {
-            let deadline = boot_now().plus_ms(PATIENCE_MS);
-            // The host's next attempt repeats what a full link refuses.
-            link.submit(token, shard, &step, deadline).ok()
-        });
+        if let Some(process) = started.get(self.dice.below(started.len().max(1) as u64) as usize) {
+            process.run_task(|half| {
+                Box::pin(async move {
+                    let bytes = half.answer(question.to_bytes()).await;
+                    if let Ok(outcomes) = AdoptionQuestion::read_answer(&bytes) {
+                        answer.get_or_init(|| outcomes);
+                    }
+                })
+            });
+        }
+        false
     }
 }

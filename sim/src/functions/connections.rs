@@ -142,9 +142,9 @@ impl<const MAPS_CONNECTIONS: bool> Script for Short<MAPS_CONNECTIONS> {
         talk % 4 < 2
     }
 
-    fn adoption(&self, talk: usize) -> Option<Adoption> {
+    fn adoption(&self, tenant: Tenant, talk: usize) -> Option<Adoption> {
         let talk = self.talks.get(talk).filter(|talk| talk.is_adopted)?;
-        Some(Adoption { flow: talk.sent, external: talk.received?.source })
+        Some(Adoption { tenant, flow: talk.sent, external: talk.received?.source })
     }
 
     fn begin(&mut self, hosts: &mut Hosts, talk: usize) {
@@ -156,9 +156,7 @@ impl<const MAPS_CONNECTIONS: bool> Script for Short<MAPS_CONNECTIONS> {
         };
         let source = Endpoint::v4(client, 10_000 + talk as u16);
         let sent = FlowTuple { protocol: tcp::PROTOCOL, source, destination };
-        let is_adopted = MAPS_CONNECTIONS
-            && talk.is_multiple_of(ADOPTED_EVERY)
-            && hosts.tenant() == Tenant::Default;
+        let is_adopted = MAPS_CONNECTIONS && talk.is_multiple_of(ADOPTED_EVERY);
         // The NAT itself chooses no port below 1024.
         let external = Endpoint::v4([198, 19, 0, 1], 1 + (talk / ADOPTED_EVERY) as u16);
         self.talks.push(Talk {

@@ -84,6 +84,7 @@ pub(crate) struct Sending {
 /// A flow from inside, and the external endpoint that it must get.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Adoption {
+    pub(crate) tenant: Tenant,
     pub(crate) flow: FlowTuple,
     pub(crate) external: Endpoint,
 }
@@ -236,7 +237,7 @@ impl Play {
 
     pub(crate) fn adoption_before(&self, packet: usize) -> Option<Adoption> {
         let Step { talk, number } = self.hosts.packets[packet].step;
-        self.script.adoption(talk).filter(|_| number == 0)
+        self.script.adoption(self.hosts.tenant, talk).filter(|_| number == 0)
     }
 
     /// Returns the next copy of a packet, unless it has its verdict.

@@ -18,6 +18,7 @@ mod signatures;
 mod together;
 
 use crate::traffic::packet_settings::RoutedSettings;
+use crate::traffic::wires::Tenant;
 use core::net::Ipv4Addr;
 pub use coverage::{Coverage, TalkCounts};
 pub(crate) use hosts::{Adoption, Play, Sending};
@@ -92,7 +93,7 @@ trait Script {
     }
 
     /// Returns the connection that an operator must enter before the packets of a talk.
-    fn adoption(&self, _talk: usize) -> Option<Adoption> {
+    fn adoption(&self, _: Tenant, _talk: usize) -> Option<Adoption> {
         None
     }
 

@@ -7,17 +7,16 @@
 
 #![expect(clippy::disallowed_methods, reason = "binds a socket and waits")]
 
+use super::awaited::RETRY;
+pub use super::awaited::Unanswered;
 use super::driver::{AppHandler, ShardSetup, StartError, Store, StoreConfig};
 use crate::Entry;
-use crate::consensus::{CallError, ChangeError};
+use crate::consensus::ChangeError;
 use crate::flow::machine::Machine;
 use crate::flow::{FlowMachine, FlowMachineConfig};
 use crate::host::clock::boot_now;
 use crate::host::region::{Region, RegionError};
 use crate::key::Key;
-use crate::net::messages::{Reading, Request, Response, Transactions};
-use crate::shard::Shard;
-use crate::shard::committer::{CommitRequest, Route};
 use crate::shard::lease::LeaseCell;
 use crate::slot_set::{BadSlotCount, SlotSet};
 use crate::table::Table;
@@ -26,13 +25,11 @@ use crate::transaction::{Condition, Outcome, Transaction, TransactionId, Write};
 use crate::types::{NodeId, ShardId, SlotId, Version};
 use core::net::SocketAddr;
 use core::sync::atomic::{AtomicU64, Ordering};
-use core::time::Duration;
 use futures::future::BoxFuture;
 use std::io;
 use std::sync::Arc;
 use thiserror::Error;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::sleep;
 
 /// The shard of an embedded store.
 pub const SHARD: ShardId = ShardId(1);
@@ -45,12 +42,6 @@ const _: () = assert!(
     CLIENT < crate::shard::periodic_work::CLIENT - SHARD.0 as u64,
     "the shard's upkeep uses another client number"
 );
-/// Timeout of a commit or a read.
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of one attempt.
-const TRY: Duration = Duration::from_millis(500);
-/// Delay between two attempts to find the owner, if no event ends it earlier.
-const RETRY: Duration = Duration::from_millis(10);
 
 /// The settings of an embedded store. Slots, capacity and cluster must be equal on all replicas.
 #[derive(Clone, Debug)]
@@ -61,15 +52,6 @@ pub struct EmbeddedConfig {
     pub slots: u32,
     /// Number of entries that fit into the table.
     pub capacity: u32,
-}
-
-/// Returns the entry of a reading, or `None` if the reading tells nothing about the key.
-fn found(reading: Reading) -> Option<Option<Entry>> {
-    match reading {
-        Reading::Absent => Some(None),
-        Reading::Found(found) => Some(Some(Entry::from(found))),
-        Reading::NotHere(_) => None,
-    }
 }
 
 /// Reasons why an embedded store does not start.
@@ -98,20 +80,6 @@ pub enum EmbeddedError {
     /// Embedded stores do not support files.
     #[error("an embedded store is kept in memory: set durability to memory")]
     Durable,
-}
-
-/// There was no answer. A commit may still have taken effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum Unanswered {
-    /// The shard had no owner, or the owner did not answer, before the timeout.
-    #[error(
-        "no owner has answered in {}s: are most replicas running and connected?",
-        TIMEOUT.as_secs()
-    )]
-    NoOwner,
-    /// The replica has stopped.
-    #[error("the replica has stopped")]
-    Stopped,
 }
 
 /// One replica of an embedded store.
@@ -292,24 +260,7 @@ impl Embedded {
             conditions: conditions.into_iter().collect(),
             writes: writes.into_iter().collect(),
         };
-        let transactions: Transactions = core::iter::once(&transaction).collect();
-        self.retry_until_answered(async |shard, owner, left| {
-            let outcomes = if owner == self.node() {
-                let (sender, answer) = oneshot::channel();
-                let transactions = transactions.clone();
-                let route = Route::Local(sender);
-                shard.submit(CommitRequest { transactions, route });
-                timeout(left, answer).await.ok()?.ok()?.ok()?
-            } else {
-                let request = Request::Transactions(SHARD, transactions.clone());
-                match self.ask(shard, owner, &request, left).await? {
-                    Response::Outcomes(outcomes) => outcomes,
-                    _ => return None,
-                }
-            };
-            outcomes.first().copied()
-        })
-        .await
+        self.store.commit(SHARD, &transaction).await
     }
 
     /// Reads the current value of an entry (linearizable). Reads in place under this replica's
@@ -318,23 +269,7 @@ impl Embedded {
     /// # Errors
     /// If no owner answers in time.
     pub async fn read(&self, key: &Key) -> Result<Option<Entry>, Unanswered> {
-        self.retry_until_answered(async |shard, owner, left| {
-            if owner == self.node() {
-                return shard.read_here(ANY_SLOT, key).and_then(|(reading, _)| found(reading));
-            }
-            let asked = boot_now();
-            match self
-                .ask(shard, owner, &Request::Reads(SHARD, vec![(ANY_SLOT, *key)]), left)
-                .await?
-            {
-                Response::Reads(readings) if readings.found.len() == 1 => {
-                    let is_current = boot_now().since_ns(asked) < readings.left_ns;
-                    if is_current { found(readings.found[0]) } else { None }
-                }
-                _ => None,
-            }
-        })
-        .await
+        self.store.read(SHARD, ANY_SLOT, key).await
     }
 
     /// Reads an entry in place, within a few tens of nanoseconds. The value is current if this
@@ -372,44 +307,6 @@ impl Embedded {
     /// Stops the replica.
     pub async fn shutdown(&self) {
         self.store.shutdown().await;
-    }
-
-    async fn ask(
-        &self,
-        shard: &Shard,
-        owner: NodeId,
-        request: &Request,
-        left: Duration,
-    ) -> Option<Response> {
-        let answer: Result<Response, CallError> =
-            self.store.transport.call(owner, request, left).await;
-        shard.view.learn(owner, answer.as_ref());
-        answer.ok()
-    }
-
-    /// Calls `attempt` with the probable owner until there is an answer.
-    async fn retry_until_answered<T>(
-        &self,
-        mut attempt: impl AsyncFnMut(&Shard, NodeId, Duration) -> Option<T>,
-    ) -> Result<T, Unanswered> {
-        let shard = self.store.shards.get(&SHARD).ok_or(Unanswered::Stopped)?;
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let moved = shard.moved.notified();
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return Err(Unanswered::NoOwner);
-            }
-            if let Some(owner) = self.store.context().target(shard)
-                && let Some(done) = attempt(shard, owner, left.min(TRY)).await
-            {
-                return Ok(done);
-            }
-            tokio::select! {
-                () = moved => {}
-                () = sleep(RETRY.min(left)) => {}
-            }
-        }
     }
 }
 

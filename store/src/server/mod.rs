@@ -1,5 +1,6 @@
 //! The store of one node: it serves peers, clients and tools, and moves slots.
 
+mod awaited;
 pub mod before_join;
 mod card_use;
 pub mod client;

@@ -196,6 +196,7 @@ pub(super) fn tenant_file(size: &Size, number: u32) -> String {
         _ if maps_connections(size, number) => (400, true, format!("'nat']\n{SERVER_NAT}")),
         _ => (400, true, "'nat']".to_owned()),
     };
+    let entries = entries + if number == size.tenants { 4 * size.adopted } else { 0 };
     let peers = lines(1..size.peers, |it| {
         format!("[[peer]]\naddress = '10.0.0.{}'\nas = 65100\npassive = true", 10 + it)
     });

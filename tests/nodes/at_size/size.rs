@@ -2,6 +2,7 @@
 
 use super::items;
 use nearstate_control::{LIST_MAX, ROWS_MAX, TOP_MAX};
+use nearstate_nf_node::service::adoption::ADOPTED_MAX;
 use nearstate_nf_node::service::edge_state::PAGE_ROWS;
 use nearstate_placement::limits::{
     END_KEYS_MAX, HOLDERS_MAX, SCAN_CELLS_MAX, SCAN_ENTRIES_MAX, TEXT_MESSAGE_BYTES_MAX,
@@ -46,6 +47,8 @@ pub(super) struct Size {
     pub(super) forwards: u32,
     pub(super) services: u32,
     pub(super) decisions: u32,
+    /// Connections that bring their external port to the last tenant.
+    pub(super) adopted: u32,
     /// Limit of each command and each wait. Only a hang reaches it.
     pub(super) timeout: Duration,
 }
@@ -65,6 +68,7 @@ impl Size {
         forwards: 1_000,
         services: 20,
         decisions: 1_000,
+        adopted: 20_000,
         timeout: Duration::from_secs(900),
     };
 
@@ -82,6 +86,7 @@ impl Size {
         forwards: 20,
         services: 2,
         decisions: 110,
+        adopted: 300,
         timeout: Duration::from_secs(120),
     };
 
@@ -101,6 +106,7 @@ fn both_sizes_exceed_the_limits_of_messages_and_pages() {
         let entries = of_shard(ENTRIES_OF_FLOW * size.flows());
         assert!(exceeds(120 * entries, PART_BYTES_MAX.max(FRAME_BODY_MAX)));
         assert!(exceeds(entries, SCAN_ENTRIES_MAX));
+        assert!(exceeds(size.adopted, ADOPTED_MAX));
         assert!(size.table_capacity > SCAN_CELLS_MAX);
         assert!(exceeds(of_shard(size.hosts), HOLDERS_MAX.max(SCAN_ENTRIES_MAX).max(TOP_MAX)));
         assert!(exceeds(BUSY_FLOWS, LIST_MAX.max(END_KEYS_MAX).max(SCAN_ENTRIES_MAX)));

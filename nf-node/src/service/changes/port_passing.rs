@@ -2,7 +2,7 @@
 //! to other slots ([`crate::config::port_tables`]).
 
 use crate::config::port_tables::Drained;
-use crate::service::messages::drained_ports::{DrainAnswer, DrainQuestion, RANGES_TOLD_MAX};
+use crate::service::messages::nat::drained_ports::{DrainAnswer, DrainQuestion, RANGES_TOLD_MAX};
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::node_state::NodeState;
 use core::cmp::Reverse;

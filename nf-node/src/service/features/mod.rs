@@ -1,5 +1,6 @@
 //! The features of a node. Each has its tasks, state, questions, faults and metrics in one place.
 
+mod adoption;
 mod alerts;
 mod balancer;
 mod detours;
@@ -29,6 +30,7 @@ pub(crate) fn all(config: &NodeConfig) -> Vec<Box<dyn Feature>> {
         Box::new(alerts::Alerts),
         Box::new(kernel_path::KernelPath),
         Box::new(nat::Nat),
+        Box::new(adoption::Adoption::default()),
         Box::new(nat_records::NatRecords::new(config)),
     ]
 }

@@ -12,11 +12,11 @@
 //! **Invariant:** A message that cannot be read is refused in a form that its sender reads. Test:
 //! `an_unreadable_message_is_refused_in_the_form_of_its_sender`.
 
-use super::drained_ports::DrainQuestion;
 use super::dry_run;
 use super::envelope::{Envelope, names_of};
 use super::file_transfer::FileMessage;
 use super::live::LiveQuestion;
+use super::nat::drained_ports::DrainQuestion;
 use super::node_steering::{NodeSteering, SteeringQuestion};
 use super::placement::PlacementQuestion;
 use super::refusal::{Refusal, RefusalForm};

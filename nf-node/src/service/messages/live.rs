@@ -7,7 +7,7 @@ pub use super::backends::{
 };
 pub use super::filter::{Filter, FilterError};
 pub use super::functions::{CounterFilter, CounterKey, CounterValue, FlowEnds, NodeFunctions};
-pub use super::mapping_filter::{MappingEnds, MappingFilter};
+pub use super::nat::mapping_filter::{MappingEnds, MappingFilter};
 use super::typed::{ANSWER_TIMEOUT, Declined, TABLE_TIMEOUT, Terms, TypedQuestion};
 pub use super::ways::{PacketWay, ReplicaObstacle, ServedBy, WayCounts};
 use crate::router::ended::EndedConnection;

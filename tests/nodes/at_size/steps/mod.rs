@@ -88,6 +88,7 @@ pub(super) const CHECKS: &[Step] = steps![
     settings::change_by_api,
     access::events,
     tenants::change,
+    nat::adopt,
     functions::change_decisions,
     functions::reset_meter,
     flows::end,

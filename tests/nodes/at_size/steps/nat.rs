@@ -2,10 +2,13 @@
 
 use super::flows::{pairs, pairs_of};
 use crate::at_size::answers::{assert_part, assert_same, column, list, texts};
-use crate::at_size::items::{self, BUSY_HOST};
-use crate::at_size::site::Site;
+use crate::at_size::items::{self, BUSY_HOST, SERVER};
+use crate::at_size::site::{KEY_FILE, Site};
 use crate::at_size::size::BUSY_FLOWS;
-use nearstate_control::LIST_MAX;
+use crate::at_size::switch::Datagram;
+use crate::process::CLUSTER;
+use nearstate_control::{ClusterClient, LIST_MAX, Target};
+use nearstate_nf_node::service::adoption::{Adopted, OpenConnection};
 use std::net::SocketAddr;
 
 pub(super) const BLOCK_PORTS: u32 = 64;
@@ -71,4 +74,41 @@ pub(super) fn holders(site: &mut Site) {
 pub(super) fn forwards(site: &mut Site) {
     let found = column(list(&site.get("/v1/forwards")["forwards"]), "/external");
     assert_same(found, texts((0..site.size.forwards).map(items::forward)));
+}
+
+fn outcomes_of(site: &Site, connections: &[OpenConnection]) -> Vec<Adopted> {
+    let target = Target::new(CLUSTER, vec![site.nodes[&2].listen.parse().unwrap()]);
+    let client = ClusterClient::new(target.with_key_file(Some(site.directory().join(KEY_FILE))));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let client = client.within_named(Some(&items::tenant(site.size.tenants))).await.unwrap();
+        client.adopt(connections).await.unwrap()
+    })
+}
+
+/// Later steps send the answers of these flows after moves, kills and a restore.
+pub(super) fn adopt(site: &mut Site) {
+    let tenant = site.size.tenants;
+    let ports = (1..).map(|at: u16| SocketAddr::new(items::tenant_address(tenant), 3 * at));
+    let free = ports.filter(|port| site.tenant_flows[&tenant].values().all(|it| it != port));
+    let connection = |(external, port)| {
+        let inside = SocketAddr::new(BUSY_HOST, port);
+        OpenConnection { protocol: 17, inside, external, remote: SERVER }
+    };
+    let all = Vec::from_iter(free.zip(10_001..).map(connection).take(site.size.adopted as usize));
+    assert_same(outcomes_of(site, &all), vec![Ok(()); all.len()]);
+    let vlan = Some(items::vlan(tenant));
+    let sent = all.iter().map(|it| Datagram { vlan, ..Datagram::outbound(it.inside, SERVER) });
+    for (wanted, left) in all.iter().zip(site.deliver(3, &Vec::from_iter(sent))) {
+        assert_eq!(left.from, wanted.external);
+    }
+    let rival = connection((all[0].external, 9_000));
+    let outcomes = outcomes_of(site, &[all[0], all[1], rival, connection((SERVER, 9_001))]);
+    assert_eq!(Vec::from_iter(outcomes.iter().map(Result::is_ok)), [true, true, false, false]);
+    let flows = site.tenant_flows.get_mut(&tenant).unwrap();
+    flows.extend(all.iter().map(|it| (it.inside, it.external)));
+    let name = items::tenant(tenant);
+    let listed = site.json(&format!("nat mappings --limit 99999 --tenant {name}"));
+    let wanted = pairs_of(&site.tenant_flows[&tenant], BUSY_HOST);
+    assert_same(pairs(list(&listed["mappings"]), "/inside"), wanted);
 }

@@ -1,5 +1,6 @@
 //! Long TCP connections. The server returns all bytes, and the client verifies each one.
 
+use super::adoption;
 use super::history::{Recorder, Span, Transfers};
 use super::sockets::Path;
 use super::stop::Stop;
@@ -96,7 +97,8 @@ impl Talker<'_> {
     /// Opens a connection, uses it for its lifetime, and closes it.
     fn talk(&self) -> Result<(), LabError> {
         let from_ms = self.recorder.now_ms();
-        let stream = self.connection.path.connect(self.lab, 0, LOST_AFTER)?;
+        let port = adoption::prepare(self.lab, self.connection)?;
+        let stream = self.connection.path.connect(self.lab, port, LOST_AFTER)?;
         self.waited(self.recorder.since(from_ms));
         self.record(|transfers| transfers.opened += 1);
         let source = stream.local_addr().map_err(LabError::socket)?;
@@ -166,6 +168,9 @@ pub(super) fn serve<'s>(scope: &'s Scope<'s, '_>, listener: &TcpListener, stop: 
 }
 
 fn echo(mut stream: TcpStream, stop: &Stop) -> io::Result<()> {
+    if adoption::has_lost_port(stream.local_addr()?, stream.peer_addr()?) {
+        return Ok(());
+    }
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(5 * SERVER_PAUSE))?;
     stream.set_write_timeout(Some(LOST_AFTER))?;

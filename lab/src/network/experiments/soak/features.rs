@@ -520,6 +520,7 @@ const SHORT_CONNECTIONS: Feature = Feature {
     connections: &[
         connection("out, server NAT", Pace::Steady, FROM_SHOP),
         connection("out, server NAT, renewed", Pace::Renewed, FROM_SHOP),
+        super::adoption::CONNECTION,
     ],
     metric: "nearstate_events_total{event=\"deferred_commits\"",
     ..EMPTY

@@ -8,6 +8,7 @@
 //! | [`runner`] | carries out the steps on [`nodes`], [`servers`] and [`sites`] |
 //! | [`history`] | the facts that all of them record |
 
+mod adoption;
 mod changes;
 mod clients;
 mod connections;

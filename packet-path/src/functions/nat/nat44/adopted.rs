@@ -17,7 +17,9 @@ use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::packet::headers::tcp;
 use crate::verdict::{DropReason, Verdict};
 use nearstate_placement::{FlowTuple, Side, Steering};
-use nearstate_store::{Condition, Endpoint, Entry, Fill, Key, SlotId, TenantId, Time, Write};
+use nearstate_store::{
+    Condition, Endpoint, Entry, Fill, Key, SlotId, TenantId, Time, Value, Write,
+};
 use thiserror::Error;
 
 /// Time by which an entry apart outlives an idle connection. Their owners have different clocks.
@@ -91,6 +93,12 @@ impl Chain {
         own.writes.push(put_apart(ends.out(), mapping, nat.idle_s(flow.protocol)));
         Ok(vec![other, own])
     }
+}
+
+/// Whether an entry has the endpoint in a value of an adoption. Packets may have changed the rest.
+#[doc(hidden)]
+pub fn is_written(value: &Value, entry: &Entry) -> bool {
+    Mapping::decode(value).to == Mapping::decode(&entry.value).to
 }
 
 /// Returns the write of one entry without the other.
