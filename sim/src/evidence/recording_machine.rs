@@ -137,7 +137,8 @@ const fn is_an_owners(id: TransactionId) -> bool {
 }
 
 fn op_of(TransactionId { client, serial }: TransactionId) -> OpId {
-    OpId::new(client, serial >> TERM_AT << 20 | serial & 0xf_ffff)
+    // A node that adopts connections draws a longer number.
+    OpId::new(client & 0xffff_ffff, serial >> TERM_AT << 20 | serial & 0xf_ffff)
 }
 
 /// Calls a closure for each transaction of a payload, with its outcome.
