@@ -141,6 +141,17 @@ fn no_short_connection_fails_at_any_gateway_or_through_a_kill() {
 
 #[test]
 #[ignore = "long: .ci/long programs"]
+fn connections_survive_the_active_host_only_with_the_cluster() {
+    let Some(lab) = Lab::up("lab-balancer", "") else { return };
+    let found = lab.finds("balancer", &["--rounds", "1", "--seconds", "1", "--check"]);
+    for key in ["failed_transactions", "broken_connections"] {
+        assert!(found[key]["pair"][0].as_f64() > Some(0.0), "{found}");
+        assert_eq!(found[key]["cluster"][0], 0.0, "{found}");
+    }
+}
+
+#[test]
+#[ignore = "long: .ci/long programs"]
 fn speed_compares_each_system_with_nftables_on_the_same_route() {
     let Some(lab) = Lab::up("lab-speed", "") else { return };
     let found = lab.finds("speed", &["--rounds", "1", "--seconds", "0.3", "--check"]);

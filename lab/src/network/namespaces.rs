@@ -192,6 +192,11 @@ impl Lab {
         listed.iter().filter(|it| exists(it)).try_for_each(|namespace| end_all_in(namespace))
     }
 
+    /// Ends all processes on one host.
+    pub(crate) fn end_all_at(&self, host: Host) -> Result<(), LabError> {
+        end_all_in(&self.namespace(host))
+    }
+
     /// Creates a further host, which stays until [`Lab::remove_added_hosts`].
     pub(crate) fn add_host(&self, host: Host) -> Result<(), LabError> {
         let namespace = self.namespace(host);
@@ -252,7 +257,7 @@ impl Lab {
         for number in 1..=self.config.nodes {
             let host = Host::Node(number);
             // Children of a killed process may outlive it.
-            end_all_in(&self.namespace(host))?;
+            self.end_all_at(host)?;
             self.ip(host, BARE)?;
             self.nft(host, "flush ruleset\n")?;
             expect(self.command(host, "conntrack").arg("--flush"))?;

@@ -1,6 +1,7 @@
 //! The experiments of a lab. Each tests one system after the other with the same clients, servers
 //! and links, and returns a [`LabReport`].
 
+mod balancer;
 mod bgp;
 mod changes;
 mod connections;
@@ -79,6 +80,8 @@ pub enum Experiment {
     Soak,
     /// Compare the rates of short HTTP connections and of DNS with those of nftables and haproxy
     Connections,
+    /// Compare failover, checks and rates of the balancer with those of haproxy and keepalived
+    Balancer,
 }
 
 /// Options of an experiment.
@@ -107,6 +110,7 @@ impl Experiment {
         match self {
             _ if !options.ways.is_empty() => self.compare_ways(lab, options),
             Self::Failure => failure::run(lab, options),
+            Self::Balancer => balancer::run(lab, options),
             Self::Bgp => bgp::run(lab, options),
             Self::Routes => bgp::table::run(lab, options, Session::OfNode),
             Self::EdgeRoutes => bgp::table::run(lab, options, Session::OfCluster),
