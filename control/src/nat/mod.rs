@@ -1,6 +1,6 @@
 //! Operations that show the use of a NAT's external ports, and list its mappings.
 //!
-//! Each one asks several nodes and joins the answers. None changes anything.
+//! Each one asks several nodes and joins the answers. Only `adoption` changes state.
 
 mod adoption;
 pub(crate) mod holders;

@@ -16,7 +16,9 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use futures::future::try_join_all;
 use nearstate_placement::FlowTuple;
 use nearstate_store::transaction::Refusal::{IdForgotten, NotThisSlot};
-use nearstate_store::{Endpoint, Outcome, Transaction, TransactionId, Write};
+use nearstate_store::{
+    Condition, Endpoint, Key, Outcome, ShardId, Transaction, TransactionId, Version, Write,
+};
 use std::sync::OnceLock;
 
 #[derive(Default)]
@@ -63,34 +65,84 @@ impl Client {
             Ok(steps) => steps,
             Err(error) => return Ok(Err(error.to_string())),
         };
-        for step in steps {
-            let serial = self.serials.fetch_add(1, Ordering::Relaxed);
-            let id = TransactionId { client: self.number, serial };
-            if let Err(why) = commit(node, &Transaction { id, ..step }).await? {
+        for (done, step) in steps.iter().enumerate() {
+            if let Err(why) = self.take(node, step).await? {
+                // The port would stay in use for hours.
+                for taken in &steps[..done] {
+                    self.undo(node, taken).await?;
+                }
                 return Ok(Err(why));
             }
         }
         Ok(Ok(()))
     }
-}
 
-/// Commits a step, unless an earlier question has.
-async fn commit(node: &NodeState, step: &Transaction) -> Result<Adopted, Refusal> {
-    let store = node.cluster.running_store()?;
-    let busy = || Refusal::for_now("a slot is moving, or its owner is busy; try again");
-    let shard = node.cluster.view.map().shard_of(step.slot).ok_or_else(busy)?;
-    match store.commit(shard, step).await.map_err(Refusal::for_now)? {
-        Outcome::Committed(_) => return Ok(Ok(())),
-        Outcome::Elsewhere(_) | Outcome::Refused(NotThisSlot | IdForgotten) => return Err(busy()),
-        Outcome::Refused(_) => return Ok(Err("the table or the quota has no room".to_owned())),
-        Outcome::ConditionFailed(_) => {}
+    /// Commits a step, unless an earlier question has.
+    async fn take(&self, node: &NodeState, step: &Transaction) -> Result<Adopted, Refusal> {
+        match self.commit(node, step.clone()).await? {
+            Outcome::Committed(_) => return Ok(Ok(())),
+            Outcome::ConditionFailed(_) => {}
+            _ => return Ok(Err("the table or the quota has no room".to_owned())),
+        }
+        let found = entries_of(node, step).await?;
+        if found.is_empty() {
+            return Err(busy());
+        }
+        let is_held = found.len() == step.writes.len() && found.iter().all(|it| it.is_written);
+        let conflict = || "another mapping has its inside or its external endpoint".to_owned();
+        Ok(is_held.then_some(()).ok_or_else(conflict))
     }
-    for write in &step.writes {
-        let Write::Put { key, value, .. } = write else { continue };
-        let found = store.read(shard, step.slot, key).await.map_err(Refusal::for_now)?;
-        if !found.is_some_and(|entry| is_written(value, &entry)) {
-            return Ok(Err("another mapping has its inside or its external endpoint".to_owned()));
+
+    async fn undo(&self, node: &NodeState, step: &Transaction) -> Result<(), Refusal> {
+        for Found { key, version, is_written } in entries_of(node, step).await? {
+            if is_written {
+                let mut removal = Transaction { slot: step.slot, ..Transaction::default() };
+                removal.conditions.push(Condition::Version(key, version));
+                removal.writes.push(Write::Delete(key));
+                self.commit(node, removal).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn commit(&self, node: &NodeState, mut step: Transaction) -> Result<Outcome, Refusal> {
+        let serial = self.serials.fetch_add(1, Ordering::Relaxed);
+        step.id = TransactionId { client: self.number, serial };
+        let outcome = node.cluster.running_store()?.commit(shard_of(node, &step)?, &step).await;
+        match outcome.map_err(Refusal::for_now)? {
+            Outcome::Elsewhere(_) | Outcome::Refused(NotThisSlot | IdForgotten) => Err(busy()),
+            decided => Ok(decided),
         }
     }
-    Ok(Ok(()))
+}
+
+/// An entry under a key that a step writes.
+struct Found {
+    key: Key,
+    version: Version,
+    /// Whether it is that of the step.
+    is_written: bool,
+}
+
+async fn entries_of(node: &NodeState, step: &Transaction) -> Result<Vec<Found>, Refusal> {
+    let store = node.cluster.running_store()?;
+    let mut found = Vec::new();
+    for write in &step.writes {
+        let Write::Put { key, value, .. } = *write else { continue };
+        let entry = store.read(shard_of(node, step)?, step.slot, &key).await.map_err(|_| busy())?;
+        found.extend(entry.map(|it| Found {
+            key,
+            version: it.version,
+            is_written: is_written(&value, &it),
+        }));
+    }
+    Ok(found)
+}
+
+fn shard_of(node: &NodeState, step: &Transaction) -> Result<ShardId, Refusal> {
+    node.cluster.view.map().shard_of(step.slot).ok_or_else(busy)
+}
+
+fn busy() -> Refusal {
+    Refusal::for_now("a slot, its owner or a mapping is changing; try again")
 }

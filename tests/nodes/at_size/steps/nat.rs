@@ -103,8 +103,12 @@ pub(super) fn adopt(site: &mut Site) {
         assert_eq!(left.from, wanted.external);
     }
     let rival = connection((all[0].external, 9_000));
-    let outcomes = outcomes_of(site, &[all[0], all[1], rival, connection((SERVER, 9_001))]);
-    assert_eq!(Vec::from_iter(outcomes.iter().map(Result::is_ok)), [true, true, false, false]);
+    let moved = OpenConnection { external: SocketAddr::new(rival.external.ip(), 4), ..all[0] };
+    let entries = super::store::entries(site);
+    assert_same(outcomes_of(site, &all), vec![Ok(()); all.len()]);
+    let refused = outcomes_of(site, &[rival, moved, connection((SERVER, 9_001))]);
+    assert_eq!(refused.iter().filter(|it| it.is_err()).count(), 3, "{refused:?}");
+    site.until("store stat", |report| super::store::entries_in(report) == entries);
     let flows = site.tenant_flows.get_mut(&tenant).unwrap();
     flows.extend(all.iter().map(|it| (it.inside, it.external)));
     let name = items::tenant(tenant);

@@ -157,8 +157,9 @@ pub(super) fn rate(
     let said =
         site.run(USER, &format!("wrk -t2 -c{connections} -d{seconds} http://{SERVICE}{path}"))?;
     let rate = said.lines().find_map(|it| it.strip_prefix("Requests/sec:")?.trim().parse().ok());
-    let is_valid = |rate: &f64| *rate > 0.0 && !said.contains("Non-2xx");
-    rate.filter(is_valid).ok_or_else(|| LabError::Failed(format!("wrk gets no answers: {said}")))
+    let has_broken = said.contains("Socket errors") && !said.contains("read 0, write 0");
+    let is_valid = |rate: &f64| *rate > 0.0 && !has_broken && !said.contains("Non-2xx");
+    rate.filter(is_valid).ok_or_else(|| LabError::Failed(format!("requests of wrk fail: {said}")))
 }
 
 /// Loses the active host under pgbench. Returns the failed transactions; each ends its session.

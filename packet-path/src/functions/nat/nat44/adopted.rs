@@ -8,13 +8,14 @@
 //! **Invariant:** A packet leaves only while both entries name each other, so a port has one holder
 //! (P5) whichever of them is lost. Test: `half_an_adoption_passes_no_packet_to_the_wrong_host`.
 
+use super::hosts::way_out_of_zone;
 use super::{Mapping, Nat44, Remote, Way, connections};
 use crate::chain::Chain;
 use crate::extension::{Call, Definition, Halt, PacketFunction, Phase, SettingsError, Setup};
 use crate::functions::nat::mapping::{Ends, is_apart, set_apart};
 use crate::functions::nat::mapping_life::Life;
 use crate::nf::{Changes, NetworkFunction, Packet};
-use crate::packet::headers::tcp;
+use crate::packet::headers::{tcp, udp};
 use crate::verdict::{DropReason, Verdict};
 use nearstate_placement::{FlowTuple, Side, Steering};
 use nearstate_store::{
@@ -24,6 +25,7 @@ use thiserror::Error;
 
 /// Time by which an entry apart outlives an idle connection. Their owners have different clocks.
 const MARGIN_S: u32 = 10;
+const ICMP: u8 = 1;
 
 pub(crate) static ADOPTED: Definition =
     Definition::new("adopted", "Serves connections that have brought their external port.", build)
@@ -51,6 +53,8 @@ pub enum AdoptionError {
     Address,
     #[error("a port forward or a service has one of the endpoints: remove it")]
     Reserved,
+    #[error("the NAT does not translate this flow: check `untranslated` and the zones")]
+    Untranslated,
 }
 
 impl Chain {
@@ -66,11 +70,20 @@ impl Chain {
     ) -> Result<Vec<Changes>, AdoptionError> {
         let nat = self.nat().filter(|nat| nat.maps_connections());
         let nat = nat.ok_or(AdoptionError::Mapping)?;
-        if !flow.has_ports() || flow.source.ipv4().and(flow.destination.ipv4()).is_none() {
+        let has_port = match flow.protocol {
+            tcp::PROTOCOL | udp::PROTOCOL => external.port != 0,
+            other => other == ICMP,
+        };
+        if !has_port || flow.source.ipv4().and(flow.destination.ipv4()).is_none() {
             return Err(AdoptionError::Protocol);
         }
         if !external.ipv4().is_some_and(|address| nat.in_pool(address)) {
             return Err(AdoptionError::Address);
+        }
+        if nat.is_untranslated(flow)
+            || nat.zones.as_ref().is_some_and(|it| way_out_of_zone(nat, it, flow) == Way::Pass)
+        {
+            return Err(AdoptionError::Untranslated);
         }
         let ends = Ends::of_flow(self.tenant(), flow, external);
         let is_service = |side| steering.service_map()?.classify(side, &ends.flow_from(side));

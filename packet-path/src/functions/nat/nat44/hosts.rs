@@ -68,7 +68,7 @@ impl Inside for Ipv4Inside {
 ///
 /// Hairpins need an external source in every zone, and a static mapping also holds without `nat`.
 #[inline(never)]
-fn way_out_of_zone(nat: &Nat44, zones: &Zones, tuple: &FlowTuple) -> Way {
+pub(super) fn way_out_of_zone(nat: &Nat44, zones: &Zones, tuple: &FlowTuple) -> Way {
     let from = &tuple.source.address;
     let to = &tuple.destination.address;
     match nat.way_out(tuple) {

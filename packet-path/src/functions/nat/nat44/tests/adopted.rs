@@ -162,7 +162,11 @@ fn an_adoption_is_refused_with_its_reason() {
         adoption(&network, &flow, external).unwrap_err()
     };
     assert_eq!(refusal("", 17, external(80)), AdoptionError::Mapping);
-    assert_eq!(refusal(KEY, 50, external(0)), AdoptionError::Protocol);
+    for (protocol, port) in [(50, 0), (58, 80), (17, 0)] {
+        assert_eq!(refusal(KEY, protocol, external(port)), AdoptionError::Protocol);
+    }
+    let untranslated = format!("{KEY}\nnat.untranslated = ['{}']", SERVER.address);
+    assert_eq!(refusal(&untranslated, 17, external(80)), AdoptionError::Untranslated);
     assert_eq!(refusal(KEY, 17, SERVER), AdoptionError::Address);
     assert_eq!(refusal(KEY, 17, external(53)), AdoptionError::Reserved);
 }
