@@ -1,12 +1,17 @@
 //! Rebalances uneven traffic, and gives work to a new node.
 
 use super::traffic::Traffic;
-use super::{printed, shards_with, start_with};
+use super::{printed, shards_with};
 use crate::process::Node;
 use nearstate_store::Epoch;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::path::Path;
+
+/// No packet may be lost here. On a busy host an owner may lack the default lease for seconds.
+fn start_with(directory: &Path, nodes: &[Node], name: &str, shards: u16, keys: &str) -> Node {
+    super::start_with(directory, nodes, name, shards, &format!("{keys}\ntiming.lease-ms = 400"))
+}
 
 /// Starts three nodes, and waits until each shard has an owner of its own.
 fn cluster(directory: &Path, shards: u16, keys: &str) -> Vec<Node> {
