@@ -51,6 +51,8 @@ pub enum Subject {
     Services,
     /// One node.
     Node(NodeId),
+    /// Names do not resolve, or downloads of sets fail.
+    Feeds,
 }
 
 impl Subject {
@@ -69,6 +71,7 @@ impl Subject {
             Self::Placement => "placement",
             Self::Voters => "voters",
             Self::Services => "services",
+            Self::Feeds => "feeds",
             Self::Node(_) => "nodes",
         }
     }

@@ -58,7 +58,8 @@ pub use cluster::history::{SettingsHistory, SettingsReport, VersionSource};
 pub use cluster::reload::{FileChanges, NodeReload, ReloadScope, ReloadSummary};
 pub use cluster::replicas::{ReplicasError, ReplicasOrder, ReplicasProgress};
 pub use cluster::rules::{ListedRule, RuleList};
-pub use cluster::sets::{LastSet, NamedSet, SetElements, SetList, SetSummary};
+pub use cluster::sets::timed::{TimedElement, TimedList, TimedOrder, TimedReport};
+pub use cluster::sets::{LastSet, NamedSet, SetElements, SetFeeds, SetList, SetSummary};
 pub use cluster::settings::{
     AcceptedChange, ApplyOptions, ApplyReport, InForce, RefusedFlows, SettingsDiff, SettingsError,
 };

@@ -21,6 +21,7 @@ pub mod timing_bounds;
 pub use earlier_paths::*;
 pub use map::{Map, Member, MemberState, ShardPlacement};
 pub use moves::{MovePhase, SlotMove};
+pub use steering::end_ranges::{EndRange, EndRanges};
 pub use steering::flow::{FlowKey, FlowTuple, Side};
 pub use steering::service_map::{Balanced, ServiceMap};
 pub use steering::static_map::{StaticMap, StaticMapping, StaticRange};

@@ -104,6 +104,7 @@ targets! {
     container_logs: node_targets::CONTAINER_LOGS;
     rules: rule_targets::RULES;
     sets: rule_targets::SETS;
+    downloads: rule_targets::DOWNLOADS;
     file_messages: rule_targets::FILE_MESSAGES;
     rings: node_targets::RINGS;
     backups: backup_targets::BACKUPS;

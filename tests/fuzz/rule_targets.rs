@@ -2,8 +2,9 @@
 
 use crate::engine::Target;
 use crate::seal;
-use nearstate_nf_node::config::chain::{ChainConfig, SetConfig};
+use nearstate_nf_node::config::chain::{ChainConfig, JsonPath, SetConfig, Url};
 use nearstate_nf_node::config::dead_rules;
+use nearstate_nf_node::config::feeds::download::Download;
 use nearstate_nf_node::config::files::{FileContent, SettingsFile};
 use nearstate_nf_node::service::{FileMessage, FilePart};
 
@@ -26,6 +27,27 @@ pub(crate) const SETS: Target = Target {
     read: read_set,
     ..RULES
 };
+
+/// A redirection, a path, and the body.
+const JSON: &str = r#"//b:8/c?d
+$['a'][?@.k == 'v' && @.n == 1].e.*
+{"a": [{"k": "v", "n": 1, "e": ["10.0.0.1"]}]}"#;
+
+pub(crate) const DOWNLOADS: Target = Target {
+    name: "downloads",
+    samples: || vec![("json", JSON.into()), ("text", format!("e\n\n{ADDRESSES}").into())],
+    read: read_download,
+    ..RULES
+};
+
+fn read_download(bytes: &[u8]) -> bool {
+    let mut parts = bytes.splitn(3, |it| *it == b'\n');
+    let [location, path, body] = [(); 3].map(|()| parts.next().unwrap_or_default());
+    let next =
+        Url::try_from("https://a/b".to_owned()).unwrap().join(&String::from_utf8_lossy(location));
+    assert!(next.and_then(|it| it.join("/")).iter().all(Url::has_tls));
+    Download::read(body, JsonPath::parse(&String::from_utf8_lossy(path)).as_slice()).is_ok()
+}
 
 pub(crate) const FILE_MESSAGES: Target =
     Target { name: "file-messages", samples: messages, read: read_message, ..RULES };

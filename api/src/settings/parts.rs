@@ -8,7 +8,7 @@ pub(super) mod sets;
 use crate::problem::{Problem, ProblemKind};
 use core::fmt;
 use nearstate_nf_node::commented_document::spread;
-use nearstate_nf_node::config::chain::{ChainConfig, FunctionName, ServiceProtocol};
+use nearstate_nf_node::config::chain::{BackendEnd, ChainConfig, FunctionName, ServiceProtocol};
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
 use nearstate_nf_node::config::static_mapping::{StaticConfig, StaticPorts};
 pub use sets::{SetChange, SetEdit};
@@ -29,11 +29,11 @@ impl fmt::Display for ForwardName {
 }
 
 /// Names a backend of a service.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct BackendName {
     pub(crate) protocol: ServiceProtocol,
     pub(crate) service: SocketAddr,
-    pub(crate) endpoint: SocketAddr,
+    pub(crate) endpoint: BackendEnd,
 }
 
 impl fmt::Display for BackendName {
@@ -69,7 +69,7 @@ pub(crate) fn forwards(chain: &ChainConfig) -> [(&'static str, &[StaticConfig]);
 pub(super) fn count(document: &str) -> Result<usize, Problem> {
     let chain = ClusterDocument::parse(document)?.chain;
     let forwards: usize = forwards(&chain).iter().map(|(_, all)| all.len()).sum();
-    let backends: usize = chain.services().iter().map(|it| it.backends.len()).sum();
+    let backends: usize = chain.services().iter().map(|it| it.written_backends().len()).sum();
     Ok(forwards + backends + chain.sets.len())
 }
 
@@ -157,21 +157,25 @@ impl Editor {
     /// Adds a backend, gives it another weight, or removes it.
     pub(crate) fn set_backend(
         &mut self,
-        name: BackendName,
+        name: &BackendName,
         weight: Option<u16>,
     ) -> Result<(), Problem> {
         let mut services = self.chain.load_balancer.iter().flat_map(|it| &it.service).enumerate();
         let (service, config) = services
             .find(|(_, it)| (it.protocol, it.address) == (name.protocol, name.service))
             .ok_or_else(|| not_found("service"))?;
-        let found = config.backends.iter().position(|it| it.endpoint == name.endpoint);
+        let end = match name.endpoint.clone() {
+            BackendEnd::Endpoint(endpoint) => config.written_end(endpoint),
+            other => other,
+        };
+        let found = config.written_backends().iter().position(|it| it.endpoint == end);
         let service = table_at(self.list("load_balancer", "service")?, service)?;
         let backends = service.get_mut("backends").ok_or_else(other_spelling)?;
         match (found, weight.map(i64::from)) {
             (Some(at), Some(weight)) => set(table_at(backends, at)?, "weight", weight.into()),
             (Some(at), None) => remove_table(backends, at),
             (None, Some(weight)) => {
-                let endpoint = Value::from(name.endpoint.to_string());
+                let endpoint = Value::from(end.to_string());
                 let backend = [("endpoint", endpoint), ("weight", weight.into())];
                 push_table(backends, backend.into_iter().collect());
             }
@@ -409,7 +413,7 @@ mod tests {
         let name = |port| BackendName {
             protocol: ServiceProtocol::Tcp,
             service: ([203, 0, 113, 80], 443).into(),
-            endpoint: ([10, 0, 1, 1], port).into(),
+            endpoint: BackendEnd::Endpoint(([10, 0, 1, 1], port).into()),
         };
         for list in [
             "backends = [{ endpoint = '10.0.1.1:1' }]",
@@ -420,7 +424,7 @@ mod tests {
                 [(2, Some(5), &[1, 5][..]), (1, Some(0), &[0, 5]), (1, None, &[5]), (2, None, &[])]
             {
                 document =
-                    Editor::edit(&document, |it| it.set_backend(name(port), weight)).unwrap();
+                    Editor::edit(&document, |it| it.set_backend(&name(port), weight)).unwrap();
                 let balancer = ClusterDocument::parse(&document).unwrap().chain.load_balancer;
                 let backends = &balancer.unwrap().service[0].backends;
                 assert_eq!(backends.iter().map(|it| it.weight).collect::<Vec<_>>(), weights);

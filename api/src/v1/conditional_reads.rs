@@ -11,6 +11,10 @@ use axum::response::{IntoResponse, Response};
 /// Paths that answer with settings only. The others add counts or state, which have no version.
 const SETTINGS_ONLY: [&str; 3] = ["/v1/forwards", "/v1/services", "/v1/sets"];
 
+/// Marks an answer of those paths that has more, such as a set with a feed.
+#[derive(Clone, Copy)]
+pub(super) struct HasState(pub(super) bool);
+
 /// Replaces an answer with a version if a precondition fails.
 pub(super) async fn evaluate(request: Request, next: Next) -> Result<Response, Problem> {
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
@@ -26,7 +30,8 @@ pub(super) async fn evaluate(request: Request, next: Next) -> Result<Response, P
         let detail = format!("version {version} is in force, which `If-Match` does not name");
         return Err(Problem::new(ProblemKind::Outdated, detail));
     }
-    if !has_state && preconditions.know(version) {
+    let has_feeds = matches!(response.extensions().get(), Some(HasState(true)));
+    if !has_state && !has_feeds && preconditions.know(version) {
         return Ok((StatusCode::NOT_MODIFIED, [(ETAG, tag)]).into_response());
     }
     Ok(response)

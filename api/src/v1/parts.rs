@@ -249,6 +249,8 @@ struct Service {
     protocol: &'static str,
     /// The endpoint that clients connect to.
     address: String,
+    /// The same with all its ports.
+    full_address: String,
     backends: Vec<Backend>,
 }
 
@@ -265,10 +267,10 @@ struct BackendPath {
     /// The protocol of the service: `tcp` or `udp`.
     #[param(value_type = String, pattern = "^(tcp|udp)$", example = "tcp")]
     protocol: ServiceProtocol,
-    /// The endpoint of the service, as IP:PORT.
+    /// The endpoint of the service, as IP:PORT with its first port.
     #[param(example = "203.0.113.80:443")]
     address: String,
-    /// The endpoint of the backend, as IP:PORT.
+    /// The endpoint of the backend, as IP:PORT or NAME:PORT. The port may be missing.
     #[param(example = "10.0.1.2:8443")]
     endpoint: String,
 }
@@ -302,12 +304,13 @@ async fn list_services(
 ) -> Result<Versioned<ServiceList>, Problem> {
     let (version, chain) = in_force(&api).await?;
     let services = chain.load_balancer.into_iter().flat_map(|it| it.service).map(|service| {
-        let backends = service.backends.iter();
+        let backends = service.written_backends().into_iter();
         let backends =
             backends.map(|it| Backend { endpoint: it.endpoint.to_string(), weight: it.weight });
         Service {
             protocol: service.protocol.name(),
             address: service.address.to_string(),
+            full_address: service.written_address(),
             backends: backends.collect(),
         }
     });
@@ -332,7 +335,7 @@ async fn put_backend(
 ) -> Changed {
     let name = path.name()?;
     let action = format!("give the backend {name} the weight {weight}");
-    change(&api, &caller, &action, &options, &|it| it.set_backend(name, Some(weight))).await
+    change(&api, &caller, &action, &options, &|it| it.set_backend(&name, Some(weight))).await
 }
 
 /// Removes a backend.
@@ -349,5 +352,5 @@ async fn remove_backend(
 ) -> Changed {
     let name = path.name()?;
     let action = format!("remove the backend {name}");
-    change(&api, &caller, &action, &options, &|it| it.set_backend(name, None)).await
+    change(&api, &caller, &action, &options, &|it| it.set_backend(&name, None)).await
 }

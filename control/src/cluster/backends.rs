@@ -5,11 +5,14 @@ use crate::client::{ClusterClient, To};
 use crate::numbers;
 use futures::future::{join, join_all};
 use nearstate_nf_node::config::chain::{BackendConfig, ServiceConfig, WhenAllDown};
+use nearstate_nf_node::config::feeds::{NAMES, names};
 use nearstate_nf_node::service::live::{
     BackendId, Census, Findings, LiveAnswer, LiveQuestion, Verdicts,
 };
 use nearstate_placement::Member;
+use nearstate_placement::system::pages::Pages;
 use nearstate_store::{ShardId, TenantId};
+use nearstate_text::grouped;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -36,6 +39,12 @@ pub struct ServiceStatus {
     /// The endpoint that clients connect to.
     #[schema(value_type = String)]
     pub address: SocketAddr,
+    /// The same with all its ports, as the settings have it.
+    pub full_address: String,
+    /// Whether backends get each flow at the port that the client has called.
+    pub keeps_port: bool,
+    /// What is wrong with the names of its backends, by the name.
+    pub failing_names: BTreeMap<String, String>,
     /// The method in its settings, such as `hash` or `round-robin`.
     pub method: &'static str,
     /// The kind of its health check, if it has one.
@@ -53,6 +62,10 @@ pub struct BackendStatus {
     /// The endpoint that it listens on.
     #[schema(value_type = String)]
     pub endpoint: SocketAddr,
+    /// The name in DNS that has, or had, this address.
+    pub name: Option<String>,
+    /// Its limit of connections.
+    pub max_connections: Option<u32>,
     /// Its share of new connections. With 0 it drains.
     pub weight: u16,
     /// Whether it gets new flows only while all other backends are down or drained.
@@ -107,6 +120,13 @@ impl BackendsReport {
 }
 
 impl ServiceStatus {
+    /// Names a backend for people.
+    #[doc(hidden)]
+    pub fn label_of(&self, BackendStatus { endpoint, name, .. }: &BackendStatus) -> String {
+        let end = if self.keeps_port { endpoint.ip().to_string() } else { endpoint.to_string() };
+        name.iter().fold(end, |end, name| format!("{end} ({name})"))
+    }
+
     /// Names the method and the check.
     #[must_use]
     pub fn summary(&self) -> String {
@@ -115,6 +135,15 @@ impl ServiceStatus {
 }
 
 impl BackendStatus {
+    /// Returns its connections for people, with its limit.
+    #[doc(hidden)]
+    pub fn load(&self) -> String {
+        let open = grouped(self.connections.into());
+        self.max_connections
+            .iter()
+            .fold(open, |open, it| format!("{open} of {}", grouped((*it).into())))
+    }
+
     /// Says why the backend is down, or else which nodes see its probes fail.
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
@@ -128,6 +157,8 @@ impl BackendStatus {
 struct Answers<'a> {
     verdicts: Verdicts,
     census: Census,
+    feeds: Pages,
+    tenant: u16,
     /// By the name of the node.
     findings: BTreeMap<&'a str, Findings>,
 }
@@ -141,9 +172,19 @@ impl Answers<'_> {
                 Some("All backends in use are down, so clients are rejected.")
             }
             Some(_) => Some("All backends in use are down, so the balancer tries all of them."),
+            None if service.backends.is_empty() && !service.named_backends.is_empty() => {
+                Some("No name has an address, so new connections fail.")
+            }
             None => is_drained.then_some("No backend has a weight, so new connections fail."),
         };
+        let failing_names = service.named_backends.iter().filter_map(|name| {
+            let problem = names::problem(&self.feeds, TenantId(self.tenant), service, name)?;
+            Some((name.host.clone(), problem))
+        });
         ServiceStatus {
+            full_address: service.written_address(),
+            keeps_port: service.keeps_port,
+            failing_names: failing_names.collect(),
             protocol: service.protocol.name(),
             address: service.address,
             method: service.method.name(),
@@ -175,6 +216,8 @@ impl Answers<'_> {
         });
         BackendStatus {
             endpoint: backend.endpoint,
+            name: backend.of_name.map(|at| service.named_backends[at].host.clone()),
+            max_connections: backend.max_connections,
             weight: backend.weight,
             backup: backend.backup,
             health,
@@ -196,14 +239,19 @@ impl ClusterClient {
     }
 
     async fn backends_once(&self) -> Result<BackendsReport, SettingsError> {
-        let chain = self.chain_in_force().await?.chain;
+        let mut chain = self.chain_in_force().await?.chain;
         if chain.services().is_empty() {
             return Ok(BackendsReport { services: Vec::new(), no_answer: Vec::new() });
         }
         let map = self.map().await?;
         let members: Vec<_> = map.members.iter().filter(|it| it.state.is_live()).collect();
         let asked: Vec<_> = members.iter().map(|member| self.ask_about_backends(member)).collect();
-        let mut all = Answers::default();
+        let tenant = self.mark();
+        let mut all = Answers { tenant: tenant.0, ..Answers::default() };
+        if chain.names().next().is_some() {
+            all.feeds = self.feeds(NAMES).await?;
+            chain.feed(&all.feeds, tenant);
+        }
         for (member, answers) in members.iter().zip(join_all(asked).await) {
             for answer in answers {
                 match answer {
@@ -215,7 +263,6 @@ impl ClusterClient {
                 }
             }
         }
-        let tenant = self.tenant.as_ref().map_or(TenantId(0), |tenant| tenant.id());
         all.verdicts = Verdicts::of_tenant(&self.records().await?, tenant);
         let services = chain.services().iter().map(|service| all.service(service)).collect();
         Ok(BackendsReport { services, no_answer: all.census.missing(&map) })

@@ -5,8 +5,12 @@ use super::settings::SettingsError;
 use crate::client::{ClusterClient, RequestError, To};
 use nearstate_nf_node::config::chain::ChainConfig;
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
+use nearstate_nf_node::config::feeds;
 use nearstate_nf_node::config::files::{Digest, FileContent, SettingsFile};
 use nearstate_nf_node::service::{FileMessage, FilePart, PartialFile};
+use nearstate_placement::messages::pages::PageCopy;
+use nearstate_placement::system::pages::Pages;
+use nearstate_store::TenantId;
 
 /// Times that an upload may go back, as it does when another node takes it over.
 const SETBACKS_MAX: usize = 8;
@@ -26,6 +30,16 @@ impl ClusterClient {
         }
         let settings = self.settings(None).await?;
         Ok(ChainInForce { version: settings.version, chain: chain_of(&settings.document)? })
+    }
+
+    /// Returns the id under which the feeds and verdicts of this client's tenant stand.
+    pub(super) fn mark(&self) -> TenantId {
+        self.tenant.as_ref().map_or(TenantId(0), |tenant| tenant.id())
+    }
+
+    /// Returns that tenant's feeds, as far as their keys go on with `kind`.
+    pub(super) async fn feeds(&self, kind: &str) -> Result<Pages, RequestError> {
+        self.pages(PageCopy::new(&(feeds::prefix_of(self.mark()) + kind))).await
     }
 
     /// Gives a node a file. For two minutes, a new version of the settings may name its digest.
@@ -74,6 +88,14 @@ impl ClusterClient {
             chain.supply_files(&[self.fetch_file(digest).await?]);
         }
         Ok(())
+    }
+
+    /// Does that, and gives the chain what its feeds have now.
+    pub(super) async fn fetch_all(&self, chain: &mut ChainConfig) -> Result<(), RequestError> {
+        if chain.has_feeds() {
+            chain.feed(&self.feeds("").await?, self.mark());
+        }
+        self.fetch_files(chain).await
     }
 }
 

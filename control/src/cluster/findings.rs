@@ -24,6 +24,7 @@ impl ClusterStatus {
             self.full_tables(),
             self.services_down(),
             self.backends_down(),
+            self.failing_feeds(),
             self.changing_voters(),
             self.awaited_voters(),
         ];
@@ -93,6 +94,20 @@ impl ClusterStatus {
                 Subject::Services,
                 format!("All backends of {down} are down or have the weight 0."),
                 self.where_backends_are(),
+            )
+        })
+    }
+
+    fn failing_feeds(&self) -> Option<Finding> {
+        let counters = self.reports().flat_map(|(_, report)| &report.counters);
+        let failing = counters.filter_map(|(name, _)| name.strip_prefix("feed_fails:"));
+        let failing = Vec::from_iter(failing.collect::<BTreeSet<_>>()).join(", ");
+        (!failing.is_empty()).then(|| {
+            Finding::warning(
+                Subject::Feeds,
+                format!("Lookups or downloads fail for {failing}."),
+                "The last good answers stay in use. `nearstate backends` and `nearstate sets list` \
+                 have the reasons.",
             )
         })
     }
@@ -510,6 +525,7 @@ mod tests {
         for (counter, severity, words) in [
             ("service_down:tcp 203.0.113.80:80", Critical, "backends of tcp 203.0.113.80:80 are"),
             ("backends_down", Warning, "fail at 1 backend."),
+            ("feed_fails:@bad", Warning, "fail for @bad."),
             ("probes_failing", Warning, "backends that get flows"),
             ("settings_unusable", Critical, "cannot use"),
             ("host_forwards", Critical, "past the firewall"),

@@ -483,7 +483,7 @@ impl ClusterClient {
     }
 
     /// `earlier` returns the chain of the last other version, if the cluster still has it.
-    async fn end_refused_flows(
+    pub(super) async fn end_refused_flows(
         &self,
         chain: ChainConfig,
         earlier: impl FnOnce() -> Option<ChainConfig>,
@@ -505,7 +505,7 @@ impl ClusterClient {
     }
 
     async fn rules_of(&self, mut chain: ChainConfig) -> Result<RuleSet, SettingsError> {
-        self.fetch_files(&mut chain).await?;
+        self.fetch_all(&mut chain).await?;
         Ok(blocking(move || chain.rule_set()).await.map_err(DocumentError::from)?)
     }
 
@@ -517,7 +517,7 @@ impl ClusterClient {
     ) -> Vec<String> {
         let mut warnings = signatures.map(Signatures::warnings).unwrap_or_default();
         if let Ok(mut chain) = document.chain()
-            && self.fetch_files(&mut chain).await.is_ok()
+            && self.fetch_all(&mut chain).await.is_ok()
         {
             warnings.extend(blocking(move || warnings::of_chain(&chain)).await);
         }

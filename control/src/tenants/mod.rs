@@ -13,8 +13,12 @@ use nearstate_placement::messages::pages::PageCopy;
 use nearstate_placement::system::pages::Pages;
 
 impl ClusterClient {
-    /// Fills a copy of pages.
-    async fn pages(&self, mut copy: PageCopy) -> Result<Pages, RequestError> {
+    /// Returns the pages that a copy asks for.
+    pub(crate) async fn pages(&self, copy: PageCopy) -> Result<Pages, RequestError> {
+        Ok(self.filled(copy).await?.pages().clone())
+    }
+
+    pub(crate) async fn filled(&self, mut copy: PageCopy) -> Result<PageCopy, RequestError> {
         loop {
             let question = copy.question();
             let reply = self.send(To::Any, &TenantQuestion::Pages(question.clone())).await?;
@@ -22,7 +26,7 @@ impl ClusterClient {
                 return Err(RequestError::Unexpected(reply.node));
             };
             if copy.absorb(answer) {
-                return Ok(copy.pages().clone());
+                return Ok(copy);
             }
             if copy.pages().revision() == question.after {
                 let reason = "the system shard has another owner now; try again".to_owned();

@@ -6,10 +6,11 @@ use crate::chain::{Chain, Function};
 use crate::functions::balancer::load_balancer::Choice;
 use crate::nf::state_key::KeyKind;
 use core::net::{Ipv4Addr, SocketAddrV4};
+use nearstate_placement::EndRange;
 use nearstate_placement::steering::static_map::{StaticMapping, StaticRange};
 use nearstate_store::flow::holdings::{Held, HeldBlock, HoldingChange, HoldingEvent};
 use nearstate_store::fnv::fnv;
-use nearstate_store::{Address, Endpoint, Key, TenantId, Value};
+use nearstate_store::{Address, Key, TenantId, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -60,11 +61,12 @@ impl Tenants {
 /// Returns each service of IPv4 as a mapping to itself, because its backends come and go.
 fn services_of(function: &Function) -> Vec<StaticRange> {
     let Function::LoadBalancer(balancer) = function else { return Vec::new() };
-    let range = |(protocol, end): (u8, Endpoint)| {
-        let port = Some((protocol, end.port, end.port));
-        Some(StaticRange::new(StaticMapping { external: end.ipv4()?, inside: end.ip(), port }, 0))
+    let range = |EndRange { protocol, first, last_port }| {
+        let port = Some((protocol, first.port, first.port));
+        let mapping = StaticMapping { external: first.ipv4()?, inside: first.ip(), port };
+        Some(StaticRange::new(mapping, last_port - first.port))
     };
-    balancer.services().filter_map(range).collect()
+    balancer.all_ends().filter_map(range).collect()
 }
 
 fn of_static(range: &StaticRange, tenant: &str, id: TenantId) -> Placed {

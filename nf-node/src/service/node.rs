@@ -415,6 +415,7 @@ impl Tasks<'_> {
         tokio::select! {
             ended = half.run(&mut keep) => ended,
             () = sending => Ok(()),
+            () = isolation::announce_takeovers(store, view, &announcer) => Ok(()),
             () = isolation::watch(store, view, me, &announcer) => Ok(()),
             () = super::members::host_watch::run(state) => Ok(()),
             () = pipe_watch::run(state, half.suspect_after_ms()) => Ok(()),

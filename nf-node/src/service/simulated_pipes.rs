@@ -7,6 +7,7 @@ use super::changes::cluster_level::tell_chains;
 use super::join::identify::Identity;
 use super::packet_parts::make_router;
 use super::routing::{Opener, Routing};
+use super::state::feed_state::FeedState;
 use super::state::kernel::KernelView;
 use super::state::node_state::PipeViews;
 use super::store_half::StoreHalf;
@@ -25,6 +26,7 @@ use crate::router::Router;
 use crate::state::cluster::ClusterAccess;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join};
+use nearstate_placement::system::pages::{PageChange, Pages};
 use nearstate_store::Doorbell;
 use std::sync::{Arc, Weak};
 
@@ -118,6 +120,18 @@ impl StoreHalf {
             }
             .boxed(),
         ]
+    }
+
+    /// Returns the feeds that this node knows.
+    #[doc(hidden)]
+    pub fn feeds(&self) -> Option<Arc<Pages>> {
+        self.state().feeds.known()
+    }
+
+    /// Changes them in the place of the feeding node. The change may be lost.
+    #[doc(hidden)]
+    pub async fn change_feeds(&self, change: &PageChange) {
+        let _ = FeedState::change(&self.state().cluster, change).await;
     }
 
     /// Returns the newest tenants that this node knows.

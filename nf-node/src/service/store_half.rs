@@ -14,8 +14,8 @@ use super::members::moved_members::MovedMembers;
 use super::members::outdated_files::{FileCheck, Witnesses};
 use super::members::{leaderless_shards, leaving};
 use super::state::control::Control;
-use super::state::fetch_maps::MapFeed;
-use super::state::fetch_settings;
+use super::state::fetch;
+use super::state::fetch::maps::MapFeed;
 use super::state::node_state::NodeState;
 pub use super::state::replicas::{replica_of_system, system_replica, system_setup};
 pub use super::state::system_view::SystemView;
@@ -223,7 +223,7 @@ impl StoreHalf {
             () = follow_map(view, store, &self.slots, me, keep) => Err(NodeError::GivenUp),
             shard = follow_groups(view, store) => Err(NodeError::ReplicaStopped(shard)),
             _ = futures::future::join(feed.run(), self.find_moved_members()) => Ok(()),
-            () = fetch_settings::run(me, store, view) => Ok(()),
+            () = fetch::settings::run(me, store, view) => Ok(()),
             () = address_keeper::run(self.state()) => Ok(()),
             () = service::run(&control, self.service) => Ok(()),
             () = leaderless_shards::watch(store, view, me) => Ok(()),

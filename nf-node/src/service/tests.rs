@@ -6,7 +6,7 @@
 use super::join::form::Marks;
 use super::join::join_request::{JoinRequest, JoiningNode};
 use super::join::seed_addresses::SeedAddresses;
-use super::state::fetch_maps::MapFeed;
+use super::state::fetch::maps::MapFeed;
 use super::store_half::{SystemView, follow_groups, follow_map, tell_peers};
 use super::*;
 use crate::config::shared_settings::SharedSettings;

@@ -281,7 +281,7 @@ pub(super) fn load_balancer(config: &ChainConfig) -> Result<LoadBalancer, ChainC
     let by_host = section.service.iter().filter(|it| it.method == BalancingMethod::ClientHost);
     let by_host: Vec<_> = by_host.map(|it| (it.protocol.number(), endpoint(it.address))).collect();
     let balancer = LoadBalancer::of_chain(services.collect(), balancing, &by_host)?;
-    Ok(balancer.with_timeouts(config.timeouts))
+    Ok(balancer.with_ranges(section).with_timeouts(config.timeouts))
 }
 
 /// Creates the outermost function of a chain with a load balancer.
@@ -289,7 +289,8 @@ pub(super) fn hairpin(functions: &[Function], timeouts: Timeouts) -> Option<Func
     functions.iter().find_map(|function| match function {
         Function::LoadBalancer(balancer) => {
             let services = balancer.services().collect();
-            Some(Function::Hairpin(Hairpin::new(services, balancer.hash_key(), timeouts)))
+            let hairpin = Hairpin::new(services, balancer.hash_key(), timeouts);
+            Some(Function::Hairpin(hairpin.with_ranges(balancer.ranges().clone())))
         }
         _ => None,
     })

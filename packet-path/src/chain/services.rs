@@ -13,7 +13,8 @@ fn endpoint(address: SocketAddr) -> Endpoint {
 
 /// Returns the endpoints that steering needs beside the affinity, if there are any.
 pub fn service_map(config: &ChainConfig) -> Option<Arc<ServiceMap>> {
-    let services = &config.load_balancer.as_ref()?.service;
+    let section = config.load_balancer.as_ref()?;
+    let services = &section.service;
     let sources = services.iter().flat_map(|it| &it.source_nat).map(|address| (*address).into());
     if parts::affinity(&config.functions) == Affinity::OutsideEndpoint {
         let map = ServiceMap::default().with_sources(sources);
@@ -23,7 +24,8 @@ pub fn service_map(config: &ChainConfig) -> Option<Arc<ServiceMap>> {
         service.backends.iter().map(|it| (service.protocol.number(), endpoint(it.endpoint)))
     });
     let services = services.iter().map(|it| (it.protocol.number(), endpoint(it.address)));
-    Some(ServiceMap::new(services, backends).with_sources(sources).into())
+    let map = ServiceMap::new(services, backends).with_sources(sources);
+    Some(map.with_ranges(section.service_ranges(), section.backend_ranges()).into())
 }
 
 impl Chain {
@@ -51,9 +53,13 @@ impl Chain {
             || self.prefix().is_some_and(|prefix| prefix.holds(&own.address));
         let is_external =
             |end| pool_of(end).is_some() || forwards.inside_of(protocol, &end).is_some();
-        if forwards.inside_of(protocol, &own).is_some() {
+        let ends = || {
+            let ports = service.ranges().flat_map(|range| range.first.port..=range.last_port);
+            ports.map(|port| Endpoint { port, ..own })
+        };
+        if ends().any(|end| forwards.inside_of(protocol, &end).is_some()) {
             Some("a static mapping has this external port too; give the port to one of them")
-        } else if forwards.external_of(protocol, &own).is_some() {
+        } else if ends().any(|end| forwards.external_of(protocol, &end).is_some()) {
             Some("a static mapping leads to it; add a service with the external endpoint instead")
         } else if is_of_nat64 {
             Some(

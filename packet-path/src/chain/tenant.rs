@@ -71,10 +71,15 @@ impl Tenant {
     /// Makes its chain in a cluster with so many slots.
     #[doc(hidden)]
     pub fn chain(&self, cluster_slots: u32) -> Result<Chain, TenantError> {
-        let config = self.chain_config();
+        self.chain_of(&self.chain_config(), cluster_slots)
+    }
+
+    /// Does the same with its configuration at hand, which may have feeds.
+    #[doc(hidden)]
+    pub fn chain_of(&self, config: &ChainConfig, cluster_slots: u32) -> Result<Chain, TenantError> {
         let run = self.run();
-        let pools = self.pools(&config, cluster_slots)?;
-        Ok(Chain::build(&config, &pools, (SlotId(run.first), run.count.into()), None)?)
+        let pools = self.pools(config, cluster_slots)?;
+        Ok(Chain::build(config, &pools, (SlotId(run.first), run.count.into()), None)?)
     }
 
     /// Returns what the shards must know of it.

@@ -137,8 +137,7 @@ impl Section<'_> {
 
     /// Returns the static mappings, and the services with ports that a pool could give out.
     fn forwards(self) -> impl Iterator<Item = StaticConfig> {
-        let services = self.services.iter().filter(|it| it.address.port() >= FIRST_PORT);
-        self.mappings.iter().copied().chain(services.map(as_forward))
+        self.mappings.iter().copied().chain(self.services.iter().flat_map(as_forwards))
     }
 
     /// Returns an external endpoint of each port forward in each of its port blocks.
@@ -152,9 +151,15 @@ impl Section<'_> {
     }
 }
 
-const fn as_forward(service: &ServiceConfig) -> StaticConfig {
-    let end = StaticEnd { address: service.address.ip(), port: Some(service.address.port()) };
-    StaticConfig { external: end, inside: end, protocol: Some(service.protocol), further_ports: 0 }
+/// Returns the ports of a service that a pool could give out.
+fn as_forwards(service: &ServiceConfig) -> impl Iterator<Item = StaticConfig> {
+    service.ranges().filter_map(|range| {
+        let port = range.first.port.max(FIRST_PORT);
+        let further_ports = range.last_port.checked_sub(port)?;
+        let end = StaticEnd { address: service.address.ip(), port: Some(port) };
+        let protocol = Some(service.protocol);
+        Some(StaticConfig { external: end, inside: end, protocol, further_ports })
+    })
 }
 
 /// Returns the addresses and static mappings of a NAT in a configuration.
@@ -370,7 +375,9 @@ impl AddressPlan {
             mappings.retain(|mapping| !self.waiting.contains(mapping));
         }
         if let Some(balancer) = &mut config.load_balancer {
-            balancer.service.retain(|service| !self.waiting.contains(&as_forward(service)));
+            balancer
+                .service
+                .retain(|service| as_forwards(service).all(|it| !self.waiting.contains(&it)));
         }
         config
     }

@@ -51,11 +51,15 @@ mod branches;
 mod deferral;
 mod error;
 mod extensions;
+mod json_path;
 pub(crate) mod nat_pools;
 mod rules;
+mod servers;
 mod service;
+mod service_ports;
 mod service_timeouts;
 mod sets;
+mod written_service;
 mod zones;
 
 use crate::config::address_plan::{NAT_POOL, NAT64_POOL, by_uplink};
@@ -81,13 +85,16 @@ use core::str::FromStr;
 pub use error::ChainConfigError;
 pub use extensions::Extensions;
 use extensions::Name;
+pub use json_path::JsonPath;
 pub use nat_pools::{NatMapping, NatPoolConfig};
 use nearstate_store::limits::PORT_HOLD_DOWN_MS;
 use nearstate_store::pools::spec::BLOCKS_PER_ADDRESS;
 use serde::{Deserialize, Serialize};
-pub use service::{BackendConfig, ServiceConfig, ServiceProtocol};
+pub use servers::{DnsConfig, DnsServer, Url};
+pub use service::{BackendConfig, NamedBackend, ServiceConfig, ServiceProtocol};
 pub use service_timeouts::ServiceTimeoutConfig;
 pub use sets::{SetConfig, SetContent};
+pub use written_service::{BackendEnd, WrittenBackend};
 pub use zones::{UplinkConfig, ZoneConfig, ZoneSide};
 
 /// The name of a function in a chain.
@@ -185,6 +192,9 @@ pub struct ChainConfig {
     /// Named sets of addresses and ports, for the rules of all functions.
     #[serde(default, rename = "set", skip_serializing_if = "Vec::is_empty")]
     pub sets: Vec<SetConfig>,
+    /// How the nodes resolve the names of backends and of URLs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns: Option<DnsConfig>,
     /// The zones. Without any, a chain knows only its two sides.
     #[serde(default, rename = "zone", skip_serializing_if = "Vec::is_empty")]
     pub zones: Vec<ZoneConfig>,
@@ -451,6 +461,7 @@ impl ChainConfig {
             tenant: 0,
             inside: vec![],
             sets: vec![],
+            dns: None,
             zones: vec![],
             uplinks: vec![],
             remote: Remote::Read,

@@ -124,6 +124,7 @@ impl ChainConfig {
             extensions: Extensions::default(),
             inside: Vec::new(),
             sets: Vec::new(),
+            dns: None,
             zones: Vec::new(),
             uplinks: Vec::new(),
             remote: Remote::default(),

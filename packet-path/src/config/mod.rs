@@ -9,6 +9,8 @@ pub mod changes;
 pub mod cluster_document;
 pub mod dead_rules;
 pub mod edge;
+#[doc(hidden)]
+pub mod feeds;
 pub mod files;
 pub mod founding_defaults;
 pub mod guards;

@@ -6,7 +6,7 @@
 
 use crate::config::address_plan::{NAT_POOL, NAT64_POOL, Section, addresses_of, section};
 use crate::config::chain::{
-    BackendConfig, ChainConfig, FirewallConfig, FunctionName, ServiceConfig, SetConfig,
+    ChainConfig, FirewallConfig, FunctionName, ServiceConfig, SetConfig, WrittenBackend,
 };
 use crate::config::guards;
 use crate::nf::rules::words_in;
@@ -58,6 +58,9 @@ pub fn effects(old: &ChainConfig, new: &ChainConfig) -> Result<Vec<String>, Fixe
         let effect = if new.detours { "on; nodes probe each other first" } else { "off" };
         lines.push(format!("detours: {effect}; open flows go on"));
     }
+    if old.dns != new.dns {
+        lines.push("dns: applies to the next lookups; known addresses stay till then".to_owned());
+    }
     if old.pcp != new.pcp {
         lines.push("pcp: applies to the next requests; existing grants go on".to_owned());
     }
@@ -83,12 +86,16 @@ pub fn keeps_decisions(old: &ChainConfig, new: &ChainConfig) -> bool {
         let firewall = None::<FirewallConfig>;
         let (timeouts, service_timeouts, pcp) = Default::default();
         // Rules ask a set only for a new flow. Limits and other functions also do for known ones.
-        let has_limits = chain.firewall.iter().any(|firewall| !firewall.limits.is_empty());
-        let matter = has_limits || !chain.extensions.is_empty();
-        let sets = if matter { chain.sets.clone() } else { Vec::new() };
+        let limits = chain.firewall.as_ref().map(|it| &it.limits).filter(|it| !it.is_empty());
+        let matter = limits.is_some() || !chain.extensions.is_empty();
+        // Feeds change often, so they count only where these tables name their set.
+        let tables = text(&(limits, &chain.extensions)).to_ascii_lowercase();
+        let is_named = |set: &SetConfig| tables.contains(&set.name.to_ascii_lowercase());
+        let sets = chain.sets.iter().filter(|it| matter && (!it.has_feed() || is_named(it)));
         ChainConfig {
             firewall,
-            sets,
+            sets: sets.cloned().collect(),
+            dns: None,
             timeouts,
             service_timeouts,
             pcp,
@@ -225,6 +232,7 @@ fn sets(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
             },
             Some(old) if old.except != set.except => "other exceptions".to_owned(),
             Some(old) if old == set => continue,
+            Some(old) if old.elements == set.elements => "another download or timeout".to_owned(),
             Some(old) => count_changes(old.elements.iter(), set.elements.iter()),
         };
         lines.push(format!("set {}: {change}; rules apply it to {NEW_FLOWS}", set.name));
@@ -366,10 +374,10 @@ fn services(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
     for service in &new.service {
         let before = old.service.iter().find(|other| name(other) == name(service));
         lines.extend(before.into_iter().flat_map(|old| service.effects_on_choices(old)));
-        let Some(before) = before.filter(|before| before.backends != service.backends) else {
-            continue;
-        };
-        lines.extend(backends(service.address, &before.backends, &service.backends));
+        let now = service.written_backends();
+        if let Some(before) = before.map(ServiceConfig::written_backends).filter(|it| *it != now) {
+            lines.extend(backends(service.address, &before, &now));
+        }
     }
     if (old.seed, old.table_size) != (new.seed, new.table_size) {
         lines.push("load balancer: new flows are spread anew, open flows keep backends".to_owned());
@@ -402,14 +410,14 @@ fn branches(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
 }
 
 /// Explains a change of a service's backends.
-fn backends(service: SocketAddr, old: &[BackendConfig], new: &[BackendConfig]) -> Vec<String> {
-    let has = |all: &[BackendConfig], one: &BackendConfig| {
+fn backends(service: SocketAddr, old: &[WrittenBackend], new: &[WrittenBackend]) -> Vec<String> {
+    let has = |all: &[WrittenBackend], one: &WrittenBackend| {
         all.iter().any(|other| other.endpoint == one.endpoint)
     };
     let added = new.iter().filter(|one| !has(old, one)).count();
     let gone = old.iter().filter(|one| !has(new, one)).count();
-    let changed = |differs: fn(&BackendConfig, &BackendConfig) -> bool| {
-        let is_changed = |one: &&BackendConfig| {
+    let changed = |differs: fn(&WrittenBackend, &WrittenBackend) -> bool| {
+        let is_changed = |one: &&WrittenBackend| {
             old.iter().any(|it| it.endpoint == one.endpoint && differs(it, one))
         };
         new.iter().filter(is_changed).count()
@@ -419,8 +427,11 @@ fn backends(service: SocketAddr, old: &[BackendConfig], new: &[BackendConfig]) -
         "backends of {service}: {added} new, {gone} gone, {weighed} with another weight; new flows \
          choose among them"
     )];
-    if let count @ 1.. = changed(|old, new| *new != BackendConfig { weight: new.weight, ..*old }) {
-        lines.push(format!("backends of {service}: {count} with another `backup` or `check_port`"));
+    if let count @ 1.. =
+        changed(|old, new| *new != WrittenBackend { weight: new.weight, ..old.clone() })
+    {
+        let keys = "`backup`, `check_port` or `max_connections`";
+        lines.push(format!("backends of {service}: {count} with another {keys}"));
     }
     if gone > 0 {
         lines.push(

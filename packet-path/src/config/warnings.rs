@@ -74,7 +74,7 @@ fn backend_beside_node(config: &NodeConfig) -> Option<String> {
 }
 
 fn unchecked_backup(service: &ServiceConfig) -> Option<String> {
-    (service.check.is_none() && service.backends.iter().any(|it| it.backup)).then(|| {
+    (service.check.is_none() && service.listed().any(|it| it.backup)).then(|| {
         format!(
             "the service {} has no `check`, so its backups stand in for no failure",
             service.address

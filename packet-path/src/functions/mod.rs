@@ -19,6 +19,7 @@ mod rate_limiter;
 pub(crate) mod reassembly;
 pub(crate) mod service_lifetimes;
 mod tftp;
+mod unit_count;
 
 use crate::extension::Definition;
 

@@ -47,7 +47,8 @@ impl ServiceLifetimes {
         let end = |address: SocketAddr| Endpoint::new(address.ip(), address.port());
         for service in config.services() {
             let protocol = service.protocol.number();
-            let table = all.position(protocol, end(service.address));
+            let table =
+                all.position(protocol, end(service.address)).filter(|_| service.ports.is_empty());
             for backend in &service.backends {
                 let known =
                     all.of_backends.entry((protocol, end(backend.endpoint))).or_insert(table);

@@ -1,5 +1,6 @@
 //! Finds the slot of a packet, and the node of a slot. Nodes and steerers share this code.
 
+pub(crate) mod end_ranges;
 pub mod flow;
 pub mod ip_protocol;
 pub(crate) mod service_map;

@@ -4,6 +4,7 @@
 //! endpoints of services and backends select the branch. With source NAT an answer does not name
 //! its client, so its port names the slot.
 
+use crate::steering::end_ranges::EndRanges;
 use crate::steering::flow::{FlowTuple, Side};
 use nearstate_store::{Address, Endpoint};
 
@@ -28,6 +29,8 @@ pub struct ServiceMap {
     services: Vec<(u8, Endpoint)>,
     backends: Vec<(u8, Endpoint)>,
     sources: Vec<Address>,
+    service_ranges: EndRanges,
+    backend_ranges: EndRanges,
 }
 
 fn sorted<T: Ord>(items: impl IntoIterator<Item = T>) -> Vec<T> {
@@ -44,7 +47,14 @@ impl ServiceMap {
         services: impl IntoIterator<Item = (u8, Endpoint)>,
         backends: impl IntoIterator<Item = (u8, Endpoint)>,
     ) -> Self {
-        Self { services: sorted(services), backends: sorted(backends), sources: Vec::new() }
+        Self { services: sorted(services), backends: sorted(backends), ..Self::default() }
+    }
+
+    /// Sets the further ports of services and backends.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_ranges(self, service_ranges: EndRanges, backend_ranges: EndRanges) -> Self {
+        Self { service_ranges, backend_ranges, ..self }
     }
 
     /// Sets the addresses of source NAT.
@@ -87,12 +97,14 @@ impl ServiceMap {
             return None;
         }
         let has = |ends: &[(u8, Endpoint)], end| ends.binary_search(&(protocol, end)).is_ok();
+        let is_service = |end| has(&self.services, end) || self.service_ranges.has(protocol, &end);
+        let is_backend = |end| has(&self.backends, end) || self.backend_ranges.has(protocol, &end);
         match side {
-            _ if has(&self.services, destination) => Some(Balanced::Service),
+            _ if is_service(destination) => Some(Balanced::Service),
             Side::Inside if self.is_source(&destination.address) => Some(Balanced::SourcePort),
-            Side::Inside => has(&self.backends, source).then_some(Balanced::Backend),
+            Side::Inside => is_backend(source).then_some(Balanced::Backend),
             // A service knows its clients inside by ports of its own address.
-            Side::Outside => (source.address == destination.address && has(&self.services, source))
+            Side::Outside => (source.address == destination.address && is_service(source))
                 .then_some(Balanced::Service),
         }
     }

@@ -59,15 +59,19 @@ impl Cluster {
         text.and_then(|text| common.packets.as_ref()?.number_of(text)).unwrap_or(0)
     }
 
-    /// Gives the script's change of the records to the first node that runs.
+    /// Gives the script's changes of records and feeds to the first node that runs.
     pub(super) fn change_scripted_records(&mut self) {
         let mut processes = self.simulation.processes().map(|(_, process)| process);
         if self.phase == Phase::Faults
             && let Some(play) = &mut self.play
             && let Some(process) = processes.find(|process| process.has_started())
-            && let Some(change) = process.records().and_then(|known| play.change_records(&known))
         {
-            process.send(change.encode());
+            if let Some(change) = process.records().and_then(|known| play.change_records(&known)) {
+                process.send(change.encode());
+            }
+            if let Some(change) = process.feeds().and_then(|known| play.change_feeds(&known)) {
+                process.run_task(|half| Box::pin(async move { half.change_feeds(&change).await }));
+            }
         }
     }
 

@@ -13,6 +13,7 @@ use crate::{log, words};
 use core::fmt;
 use nearstate_nf_node::extension::Refused;
 use nearstate_nf_node::packet::parse;
+use nearstate_placement::system::pages::{PageChange, Pages};
 use nearstate_placement::system::records::{RecordChange, Records};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Endpoint, Entry, Key, NodeId, Time};
@@ -222,6 +223,10 @@ impl Play {
 
     pub(crate) fn change_records(&mut self, known: &Records) -> Option<RecordChange> {
         self.script.change_records(&mut self.hosts, known)
+    }
+
+    pub(crate) fn change_feeds(&mut self, known: &Pages) -> Option<PageChange> {
+        self.script.change_feeds(&mut self.hosts, known)
     }
 
     pub(crate) fn begin_talk(&mut self, is_healthy: bool, has_kernel_path: bool) {

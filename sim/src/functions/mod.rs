@@ -7,6 +7,7 @@ mod balancer;
 mod branches;
 mod connections;
 mod coverage;
+mod feeds;
 mod ftp;
 mod guards;
 mod hosts;
@@ -23,6 +24,7 @@ use core::net::Ipv4Addr;
 pub use coverage::{Coverage, TalkCounts};
 pub(crate) use hosts::{Adoption, Play, Sending};
 use hosts::{Fate, Hosts, Step, Verdict};
+use nearstate_placement::system::pages::{PageChange, Pages};
 use nearstate_placement::system::records::{RecordChange, Records};
 use nearstate_store::{Entry, Key};
 
@@ -30,6 +32,7 @@ use nearstate_store::{Entry, Key};
 const SCENARIOS: &[FunctionScenario] = &[
     FunctionScenario::of::<branches::Branched>("branches"),
     FunctionScenario::of::<connections::Short<false>>("connections"),
+    FunctionScenario::of::<feeds::Fed>("feeds"),
     FunctionScenario::of::<ftp::Transfers>("ftp"),
     FunctionScenario::of::<signatures::Inspected>("ips"),
     FunctionScenario::of::<guards::Guarded>("limits"),
@@ -80,6 +83,11 @@ trait Script {
     /// Returns a change of the records that a node knows. The operator asks at each of its steps
     /// during the faults, and the change may be lost.
     fn change_records(&mut self, _hosts: &mut Hosts, _known: &Records) -> Option<RecordChange> {
+        None
+    }
+
+    /// Does the same for the feeds.
+    fn change_feeds(&mut self, _hosts: &mut Hosts, _known: &Pages) -> Option<PageChange> {
         None
     }
 

@@ -29,6 +29,7 @@ use nearstate_nf_node::state::cluster::ClusterAccess;
 use nearstate_placement::Map;
 use nearstate_placement::messages::api::Request;
 use nearstate_placement::messages::questions::Question;
+use nearstate_placement::system::pages::Pages;
 use nearstate_placement::system::records::Records;
 use nearstate_store::consensus::ShardStatus;
 use nearstate_store::link::PipeLink;
@@ -186,6 +187,10 @@ impl Process {
     /// Returns the records that this node knows, once it has started.
     pub(crate) fn records(&self) -> Option<Arc<Records>> {
         Some(self.state.half.get()?.view().records())
+    }
+
+    pub(crate) fn feeds(&self) -> Option<Arc<Pages>> {
+        self.state.half.get()?.feeds()
     }
 
     /// Sends an encoded message to this node and ignores the answer.

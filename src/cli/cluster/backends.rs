@@ -6,7 +6,7 @@ use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::{BackendsReport, ClusterClient, ServiceStatus};
 use nearstate_store::host::clock::wall_ms;
-use nearstate_text::{Align, TextTable, counted, grouped, span};
+use nearstate_text::{Align, TextTable, counted, span};
 use std::error::Error;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -131,13 +131,13 @@ fn service_text(report: &BackendsReport, service: &ServiceStatus) -> String {
         }
         health.extend(backend.backup.then_some(", backup"));
         health.extend(report.drain_of(backend).map(|drain| format!(", {drain}")));
-        let connections = grouped(backend.connections.into());
         let cells =
-            vec![backend.endpoint.to_string(), health, backend.weight.to_string(), connections];
+            vec![service.label_of(backend), health, backend.weight.to_string(), backend.load()];
         table.row(cells, backend.trouble());
     }
-    let ServiceStatus { protocol, address, problem, .. } = service;
-    let problem = problem.map(|problem| format!("{problem}\n")).unwrap_or_default();
+    let ServiceStatus { protocol, full_address: address, problem, failing_names, .. } = service;
+    let names = failing_names.iter().map(|(name, why)| format!("The name {name} fails: {why}.\n"));
+    let problem: String = names.chain(problem.map(|problem| format!("{problem}\n"))).collect();
     format!(
         "{protocol} {address}: {}\n{}{problem}",
         service.summary(),

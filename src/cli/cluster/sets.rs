@@ -8,9 +8,13 @@ use crate::cli::report_text::screen_width;
 use crate::cli::target::TenantOption;
 use clap::{Args, Subcommand, ValueHint};
 use nearstate_api::{SetChange, yield_to_rollback};
-use nearstate_control::{RequestError, SetList, SettingsDocument, SettingsError};
+use nearstate_control::{
+    RequestError, SetList, SettingsDocument, SettingsError, TimedElement, TimedList, TimedOrder,
+    TimedReport,
+};
 use nearstate_nf_node::config::files::{FileContent, SettingsFile};
-use nearstate_text::{Align, TextTable, grouped};
+use nearstate_store::host::clock::wall_ms;
+use nearstate_text::{Align, TextTable, counted, grouped, span};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -23,11 +27,11 @@ pub(in crate::cli) enum SetsCommand {
     /// List the sets with their sizes
     List(ListArgs),
     /// Print the elements of a set in order; those that overlap or touch are joined
-    Show(SetArgs),
+    Show(ShowArgs),
     /// Ask whether a set has an address, a prefix or a port; the exit code tells
     Test(TestArgs),
-    /// Add elements to a set, while packets flow
-    Add(ElementArgs),
+    /// Add elements to a set, while packets flow. In a set with `timeout_s` they expire
+    Add(AddArgs),
     /// Remove elements from a set, also if they are in its file or part of a prefix
     Remove(ElementArgs),
     /// Replace the file of a set; added and removed elements stay so
@@ -53,6 +57,32 @@ pub(in crate::cli) struct SetArgs {
     /// The name of the set
     #[arg(value_name = "SET")]
     name: String,
+}
+
+/// The options of `nearstate sets show`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ShowArgs {
+    #[command(flatten)]
+    set: SetArgs,
+    /// Print only the elements that expire, each with the time that it has left
+    #[arg(long)]
+    timed: bool,
+}
+
+/// The options of `nearstate sets add`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct AddArgs {
+    #[command(flatten)]
+    elements: ElementArgs,
+    /// Let them expire after this time, such as 10m, and not after the set's `timeout_s`
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    timeout: Option<u32>,
+}
+
+fn seconds(text: &str) -> Result<u32, &'static str> {
+    let of_unit = || humantime::parse_duration(text).ok()?.as_secs().try_into().ok();
+    let found = text.parse().ok().or_else(of_unit);
+    found.filter(|it| *it > 0).ok_or("write a time from 1s on, such as 90, 10m or 7d")
 }
 
 /// The options of `nearstate sets test`.
@@ -90,13 +120,17 @@ pub(in crate::cli) struct LoadArgs {
 
 /// Runs the command.
 pub(in crate::cli) async fn run(command: &SetsCommand) -> CommandResult {
-    let mut change = SetChange::default();
     match command {
         SetsCommand::List(ListArgs { query, tenant }) => {
             query.print(&tenant.of(query.client()?).await?.sets().await?, print_list);
             Ok(ExitCode::SUCCESS)
         }
-        SetsCommand::Show(SetArgs { query, tenant, name }) => {
+        SetsCommand::Show(ShowArgs { set: SetArgs { query, tenant, name }, timed: true }) => {
+            let client = tenant.of(query.client()?).await?;
+            query.print(&client.timed_elements(name, 0, usize::MAX).await?, print_timed);
+            Ok(ExitCode::SUCCESS)
+        }
+        SetsCommand::Show(ShowArgs { set: SetArgs { query, tenant, name }, .. }) => {
             let all =
                 tenant.of(query.client()?).await?.named_set(name).await?.elements(0, usize::MAX);
             query.print(&all, |all| all.elements.iter().for_each(|element| println!("{element}")));
@@ -114,18 +148,78 @@ pub(in crate::cli) async fn run(command: &SetsCommand) -> CommandResult {
             query.print_line(&serde_json::json!({ "contains": contains }), &text);
             Ok(if contains { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
-        SetsCommand::Add(ElementArgs { set, elements, how }) => {
-            change.add.clone_from(elements);
-            apply(set, change, how).await
-        }
-        SetsCommand::Remove(ElementArgs { set, elements, how }) => {
-            change.remove.clone_from(elements);
-            apply(set, change, how).await
-        }
+        SetsCommand::Add(AddArgs { elements, timeout }) => add(elements, *timeout).await,
+        SetsCommand::Remove(args) => remove(args).await,
         SetsCommand::Load(LoadArgs { set, file, how }) => {
+            let mut change = SetChange::default();
             change.file = Some(SettingsFile::new(file.to_string_lossy(), FileContent::read(file)?));
             apply(set, change, how).await
         }
+    }
+}
+
+fn timed_order(how: &ApplyFlags) -> TimedOrder {
+    let mut order = TimedOrder::default();
+    order.dry_run = how.options().dry_run;
+    order.end_denied_flows = how.options().end_denied_flows;
+    order
+}
+
+async fn add(
+    ElementArgs { set, elements, how }: &ElementArgs,
+    timeout_s: Option<u32>,
+) -> CommandResult {
+    let client = set.tenant.of(set.query.client()?).await?;
+    if timeout_s.is_none() && client.set_table(&set.name).await?.timeout_s == 0 {
+        let mut change = SetChange::default();
+        change.add.clone_from(elements);
+        return apply(set, change, how).await;
+    }
+    let mut order = timed_order(how);
+    order.add.clone_from(elements);
+    order.timeout_s = timeout_s;
+    let report = client.change_timed(&set.name, &order).await?;
+    let time = span(u64::from(report.timeout_s) * 1000);
+    let done = format!("{} added for {time}", counted(report.added, "element"));
+    print_timed_change(&set.query, &order, &report, &done);
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Changes the settings only for elements that the set has without a time.
+async fn remove(ElementArgs { set, elements, how }: &ElementArgs) -> CommandResult {
+    let client = set.tenant.of(set.query.client()?).await?;
+    let mut change = SetChange::default();
+    change.remove.clone_from(elements);
+    if client.set_table(&set.name).await?.timeout_s > 0 {
+        let mut order = timed_order(how);
+        order.remove.clone_from(elements);
+        let report = client.change_timed(&set.name, &order).await?;
+        change.remove = client.lasting_among(&set.name, elements).await?;
+        if change.remove.is_empty() {
+            print_timed_change(&set.query, &order, &report, "removed");
+            return Ok(ExitCode::SUCCESS);
+        }
+    }
+    apply(set, change, how).await
+}
+
+fn print_timed_change(query: &Query, order: &TimedOrder, report: &TimedReport, done: &str) {
+    query.print(report, |report| {
+        if order.dry_run {
+            return println!("the change is valid; nothing was changed");
+        }
+        let late = if report.is_complete { "" } else { "; not all nodes have confirmed it yet" };
+        println!("{done}{late}");
+        if order.end_denied_flows {
+            println!("{} ended", counted(report.ended_flows, "denied flow"));
+        }
+    });
+}
+
+fn print_timed(list: &TimedList) {
+    let now_s = wall_ms().div_ceil(1000);
+    for TimedElement { element, expires_s, .. } in &list.elements {
+        println!("{element:18} # {} left", span(expires_s.saturating_sub(now_s) * 1000));
     }
 }
 
@@ -189,7 +283,10 @@ fn print_list(list: &SetList) {
         TextTable::new(&[("set", Left), ("kind", Left), ("elements", Right), ("file", Left)]);
     for set in &list.sets {
         let file = printable(set.file.as_deref().unwrap_or("-"));
-        table.row(vec![set.name.clone(), set.kind.into(), grouped(set.size as u64), file], None);
+        let mut notes = set.feeds.words(wall_ms());
+        notes.extend(set.feeds.problem.iter().map(|why| format!("the download fails: {why}")));
+        let note = (!notes.is_empty()).then(|| printable(&notes.join("; ")));
+        table.row(vec![set.name.clone(), set.kind.into(), grouped(set.size as u64), file], note);
     }
     print!("{}", table.render(screen_width()));
 }

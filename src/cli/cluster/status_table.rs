@@ -47,6 +47,7 @@ pub(super) fn as_tables(seen: &ClusterStatus, width: usize) -> String {
     let remarks = [
         Subject::Majority,
         Subject::Services,
+        Subject::Feeds,
         Subject::Voters,
         Subject::Room,
         Subject::Lag,

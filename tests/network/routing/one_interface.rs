@@ -224,3 +224,83 @@ fn only_the_primary_gets_connections_and_no_transaction_fails_with_the_active_ho
     reaches_only(&site, "10.0.0.22");
     site.rig.run(SERVER, &format!("{postgres}/pg_ctl -D b stop"));
 }
+
+const POOL: &str = "[chain]
+    functions = ['firewall', 'load-balancer']
+    firewall.rules = ['reject in any from @banned', 'allow in tcp from @clients']
+    dns = { servers = ['10.0.0.21'], interval_s = 1 }
+    [[chain.set]]
+    name = 'banned'
+    timeout_s = '1h'
+    [[chain.set]]
+    name = 'clients'
+    url = 'http://web.test:81/list'
+    interval_s = 1
+    [[chain.load_balancer.service]]
+    protocol = 'tcp'
+    address = '10.0.0.80:99,80'
+    source_nat = '10.0.0.81'
+    proxy_protocol = 1
+    backends = [{ endpoint = 'web.test', max_connections = 2 }]";
+
+impl Site {
+    /// Lets the name of the backends have this address.
+    fn serve_name(&mut self, address: &str) {
+        self.running.retain(|(name, _)| name != "dns");
+        let words = "dnsmasq -kRh -C /dev/null -u root --pid-file --host-record=web.test";
+        self.spawn(SERVER, &format!("{words},{address}"));
+        self.running.last_mut().unwrap().0 = "dns".to_owned();
+    }
+
+    /// Repeats a command at the second node until it prints these words.
+    fn until_said(&self, words: &str, wanted: &str) {
+        let words = format!("{PROGRAM} {words} {}", TARGET.replace(".11", ".12"));
+        WAIT.every_ms(50).until_ok(|| {
+            let said =
+                Vec::from_iter(self.rig.attempt("n2", &words).1.split_whitespace()).join(" ");
+            if said.contains(wanted) { Ok(()) } else { Err(format!("{words}: {said}")) }
+        });
+    }
+
+    fn connect(&self) -> TcpStream {
+        let attempt = || self.rig.inside(CLIENT, || TcpStream::connect("10.0.0.80:80"));
+        WAIT.every_ms(50).until_some("a connection", || attempt().inspect(ask_nginx).ok())
+    }
+}
+
+#[test]
+fn backends_follow_their_name_and_sets_their_feeds_also_without_the_first_node() {
+    if !can_use(&["nginx", "dnsmasq", "sysctl", "curl"]) {
+        return;
+    }
+    let mut site = Site::new();
+    let list = "off; server { listen 81; root .; } keepalive_timeout 1h; keepalive";
+    site.write("nginx.conf", &NGINX.replace("off; keepalive", list));
+    site.write("list", "10.0.0.7\n");
+    site.spawn(SERVER, "nginx -p . -c nginx.conf -e errors");
+    site.serve_name("10.0.0.21");
+    site.start_nodes(POOL);
+    site.until_status(|_| true);
+    let [kept, ended] = [site.connect(), site.connect()];
+    site.until_said("backends", "10.0.0.21 (web.test) unchecked 1 2 of 2");
+    assert!(!site.rig.attempt(CLIENT, "curl -sm 0.5 http://10.0.0.80").0);
+    // No packet returns the unit of this connection.
+    site.until_said(&format!("end tcp {} 10.0.0.80:80", ended.local_addr().unwrap()), "ended");
+    drop(site.connect());
+
+    site.running.retain(|(name, _)| name != "n1");
+    site.serve_name("10.0.0.22");
+    site.until_said("backends", "10.0.0.21 (web.test) unchecked, draining 0 1 of 2");
+    let moved = site.connect();
+    site.write("list", "");
+    site.until_said("sets list", "the answer has no element");
+    site.until_said("status", "downloads fail for @clients");
+    site.until_said("sets add banned 10.0.0.0/24", "1 element added");
+    assert!(site.rig.inside(CLIENT, || TcpStream::connect("10.0.0.80:80")).is_err());
+    site.until_said("sets add banned 10.0.0.0/24 --timeout 1", "1 element added");
+    drop(site.connect());
+    site.until_said("sets add banned 10.0.0.8 --and-open-flows", "0 denied flows ended");
+    [kept, moved].iter().for_each(ask_nginx);
+    site.until_said("backends 10.0.0.21", "no service or backend has this address");
+    site.until_said("config show --json", "\"version\": 1");
+}

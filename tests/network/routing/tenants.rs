@@ -4,6 +4,7 @@ use super::trunk::{connect, switch};
 use crate::ending::Connection;
 use crate::ports::{FORM, counters};
 use crate::rig::{NODES, PROGRAM, Rig, Running, SERVER, TARGET, TIMEOUT, WAIT, can_use};
+use nearstate_test_rig::guards::KillOnDrop;
 use nearstate_test_rig::node_file::NodeFile;
 use serde_json::Value;
 use std::io::{ErrorKind, Read, Write};
@@ -329,4 +330,47 @@ fn equal_backends_of_two_tenants_have_their_own_health() {
     drop(first);
     until_health(&rig, apart, [None, Some("HTTP status 503"), None, None]);
     until_health(&rig, sharing, [refused, refused, refused, silent]);
+}
+
+#[test]
+fn a_tenant_resolves_and_downloads_only_in_its_own_network() {
+    if !can_use(&["nft", "ethtool", "ovs-vswitchd", "sysctl", "socat", "dnsmasq"]) {
+        return;
+    }
+    let rig = Rig::new(0);
+    let _running = start(&rig);
+    let tenant = &TENANTS[1];
+    let directory = rig.directory.path();
+    // Both answers take many segments.
+    let hosts = (0..1000).map(|it| format!("10.9.{}.{} many.test\n", it / 250, it % 250));
+    let hosts = hosts.collect::<String>() + "10.0.0.2 list.test\n127.0.0.1 host.test\n";
+    std::fs::write(directory.join("hosts"), hosts).unwrap();
+    let list = format!("HTTP/1.0 200 OK\r\n\r\n{}10.7.7.7\n", "# comment\n".repeat(30_000));
+    std::fs::write(directory.join("list"), list).unwrap();
+    let _servers = [
+        "socat -t60 TCP-LISTEN:80,fork,reuseaddr OPEN:list!!/dev/null",
+        &format!("dnsmasq -kRh -C /dev/null -u root --pid-file -H {}/hosts", directory.display()),
+    ]
+    .map(|words| KillOnDrop(rig.command(tenant.name, words).spawn().unwrap()));
+    let of_operator = [NODES, SERVER, "default"]
+        .map(|host| rig.inside(host, || TcpListener::bind("0.0.0.0:80")).unwrap());
+    let set = |host| format!("[[chain.set]]\nname = '{host}'\nurl = 'http://{host}'\n");
+    let chain =
+        tenant.chain().replace("'nat']", "'nat', 'load-balancer']\ndns.servers = ['10.0.0.2']")
+            + &["list.test", "host.test", "192.0.2.9"].map(set).concat()
+            + "[[chain.load_balancer.service]]\nprotocol = 'tcp'\naddress = '192.0.2.64:80'\n\
+           backends = [{ endpoint = 'many.test:80' }]\n";
+    apply(&rig, tenant, "", &chain);
+    WAIT.every_ms(50).until_ok(|| {
+        let said = ["sets list --json", "sets show list.test", "backends"]
+            .map(|words| rig.try_ask(&format!("{words} --tenant {}", tenant.name)).1)
+            .concat();
+        let wanted = ["10.7.7.7", "127.0.0.1:80: ", "192.0.2.9:80: ", "it has 1000 addresses"];
+        if wanted.iter().all(|it| said.contains(it)) { Ok(()) } else { Err(said) }
+    });
+    for listener in of_operator {
+        listener.set_nonblocking(true).unwrap();
+        assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
+    }
+    assert!(rig.try_ask("status").1.contains("many.test"));
 }

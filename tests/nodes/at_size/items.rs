@@ -209,7 +209,7 @@ pub(super) fn tenant_file(size: &Size, number: u32) -> String {
          [[peer]]\naddress = '10.0.0.2'\nas = 65100\naccept = ['all']\npassive = {is_passive}\n\
          {peers}[chain]\nfunctions = ['firewall', {functions}\n{TIMEOUTS}\n\
          nat.addresses = ['{}']\n\
-         set = [{{ name = 'own', elements = [{}] }}]\n\
+         set = [{{ name = 'own', elements = [{}] }}, {{ name = 'banned', timeout_s = '1d' }}]\n\
          firewall.rules = ['deny out udp port 25 name mail', 'deny out tcp port @own', \
          '{LAST_RULE}']\n",
         tenant(number),

@@ -17,7 +17,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-pub(super) const PROGRAMS: &[&str] = &["ip", "unshare", "timeout", "socat", "bird"];
+pub(super) const PROGRAMS: &[&str] = &["ip", "unshare", "timeout", "socat", "bird", "dnsmasq"];
 
 /// Moves this thread, with its later threads and processes, into a new network namespace.
 pub(super) fn enter_namespace() {

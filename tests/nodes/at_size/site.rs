@@ -62,7 +62,7 @@ pub(super) struct Site {
     pub(super) judged: RefCell<BTreeSet<String>>,
     /// The last call and the beginning of its answer, for the message of a failure.
     pub(super) last_answer: RefCell<String>,
-    _router: Vec<KillOnDrop>,
+    pub(super) servers: Vec<KillOnDrop>,
     directory: TempDir,
 }
 
@@ -87,7 +87,7 @@ impl Site {
             calls: RefCell::default(),
             judged: RefCell::default(),
             last_answer: RefCell::default(),
-            _router: router,
+            servers: router,
             directory,
         }
     }

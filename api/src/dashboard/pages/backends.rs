@@ -7,7 +7,6 @@ use crate::dashboard::viewer::Viewer;
 use axum::response::Response;
 use maud::{Markup, html};
 use nearstate_control::{BackendHealth, BackendStatus, BackendsReport, ServiceStatus};
-use nearstate_text::grouped;
 
 const PAGE: Page = Page {
     section: "/backends",
@@ -31,11 +30,11 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
 }
 
 fn service(report: &BackendsReport, service: &ServiceStatus, now_ms: u64) -> Markup {
-    let name = format!("{} {}", service.protocol, service.address);
+    let name = format!("{} {}", service.protocol, service.full_address);
     let rows = html! {
         @for backend in &service.backends {
             tr {
-                th scope="row" { (backend.endpoint) }
+                th scope="row" { (service.label_of(backend)) }
                 td {
                     (badge(tone(backend), backend.health.name()))
                     @if backend.backup { " " (badge(Tone::Info, "backup")) }
@@ -44,7 +43,7 @@ fn service(report: &BackendsReport, service: &ServiceStatus, now_ms: u64) -> Mar
                     }
                 }
                 td.number data-label="weight" { (backend.weight) }
-                td.number data-label="connections" { (grouped(backend.connections.into())) }
+                td.number data-label="connections" { (backend.load()) }
                 td.wide {
                     (backend.trouble().unwrap_or_default())
                     @if let Some(since_s) = backend.down_since_s {
@@ -58,6 +57,9 @@ fn service(report: &BackendsReport, service: &ServiceStatus, now_ms: u64) -> Mar
         section.card {
             div { h2 { (name) } p.quiet.small { (service.summary()) } }
             @if let Some(problem) = service.problem { (notice(Tone::Bad, problem)) }
+            @for (name, why) in &service.failing_names {
+                (notice(Tone::Warn, &format!("The name {name} fails: {why}.")))
+            }
             (table(&name, &["Backend", "Health", "Weight#", "Connections#", "Reason"], &rows))
         }
     }

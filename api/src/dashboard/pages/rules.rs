@@ -1,14 +1,15 @@
 //! The firewall's rules with their counters, and the named sets.
 
 use super::filters::ROWS;
+use crate::clock::now_ms;
 use crate::dashboard::layout::Page;
-use crate::dashboard::parts::{address, command, missing, table};
+use crate::dashboard::parts::{Tone, badge, missing, table};
 use crate::dashboard::scope::Scope;
 use crate::dashboard::viewer::Viewer;
 use crate::problem::Problem;
 use axum::response::Response;
 use maud::{Markup, html};
-use nearstate_control::{RuleList, SetSummary};
+use nearstate_control::{RuleList, SetList, SetSummary};
 use nearstate_text::grouped;
 use serde::Deserialize;
 
@@ -46,15 +47,12 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
 
 async fn content(viewer: &Viewer, choice: &Choice) -> Result<Markup, Problem> {
     let Viewer { api, caller, client, scope, .. } = viewer;
-    // The sets of a tenant stand in its file.
-    let named =
-        async { if scope.is_cluster() { Ok(client.sets().await?.sets) } else { Ok(vec![]) } };
-    let (list, named) =
-        api.paced(caller, async { tokio::try_join!(client.rules(), named) }).await??;
+    let (list, SetList { sets: named, .. }) =
+        api.paced(caller, async { tokio::try_join!(client.rules(), client.sets()) }).await??;
     let mut list = caller.shown(list);
     list.keep_matching(&choice.filter);
     list.rules.retain(|rule| rule.position >= choice.from);
-    Ok(html! { (rules(&list, choice, scope)) @if !named.is_empty() { (sets(&named)) } })
+    Ok(html! { (rules(&list, choice, scope)) @if !named.is_empty() { (sets(&named, scope)) } })
 }
 
 fn rules(list: &RuleList, choice: &Choice, scope: &Scope) -> Markup {
@@ -93,23 +91,30 @@ fn rules(list: &RuleList, choice: &Choice, scope: &Scope) -> Markup {
     }
 }
 
-fn sets(all: &[SetSummary]) -> Markup {
+fn sets(all: &[SetSummary], scope: &Scope) -> Markup {
     let rows = html! {
         @for set in all {
             @let name = format!("@{}", set.name);
             tr {
-                td.mono { a href=(address(PATH, &[("filter", &name)])) { (name) } }
+                td.mono { a href=(scope.address(PATH, &[("filter", &name)])) { (name) } }
                 td { (set.kind) }
                 td.number { (grouped(set.size as u64)) }
-                td.words.quiet { (set.file.as_deref().unwrap_or_default()) }
+                td.words.quiet {
+                    @for source in set.file.iter().chain(&set.feeds.words(now_ms())) {
+                        div { (source) }
+                    }
+                    @if let Some(why) = &set.feeds.problem {
+                        (badge(Tone::Warn, "download fails")) " " (why)
+                    }
+                }
             }
         }
     };
     html! {
         section.card {
             h2 { "Sets" }
-            (table("Sets", &["Set", "Kind", "Elements#", "File"], &rows))
-            (command("nearstate sets list"))
+            (table("Sets", &["Set", "Kind", "Elements#", "Source"], &rows))
+            (scope.command("nearstate sets list"))
         }
     }
 }

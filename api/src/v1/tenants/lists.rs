@@ -9,8 +9,7 @@ use crate::v1::input::{Path, Query};
 use crate::v1::listing::Listing;
 use crate::v1::live::{ListQuery, list_alerts, list_drops, list_flows};
 use crate::v1::nat::{MappingQuery, SubscriberQuery, get_pools, list_mappings, list_subscribers};
-use crate::v1::sets::{ElementQuery, list_sets};
-use crate::v1::settings::Versioned;
+use crate::v1::sets::{ElementQuery, OfSets, list_sets};
 use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
@@ -144,7 +143,7 @@ async fn list_tenant_rules(listing: Listing) -> Result<Json<RuleList>, Problem> 
     get, path = "/v1/tenants/{tenant}/sets", params(Named),
     responses((status = OK, body = SetList, headers(("ETag" = String))))
 )]
-async fn list_tenant_sets(listing: Listing) -> Result<Versioned<SetList>, Problem> {
+async fn list_tenant_sets(listing: Listing) -> Result<OfSets<SetList>, Problem> {
     list_sets(listing).await
 }
 
@@ -159,7 +158,7 @@ async fn list_tenant_elements(
     caller: OrTenant<Caller>,
     Path((tenant, name)): Path<(String, String)>,
     Query(query): Query<ElementQuery>,
-) -> Result<Versioned<SetElements>, Problem> {
+) -> Result<OfSets<SetElements>, Problem> {
     let Visit { caller, client, .. } = caller.visit(&api, &tenant).await?;
     query.page(&api, &caller, &client, &name).await
 }

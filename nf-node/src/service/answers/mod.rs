@@ -109,6 +109,7 @@ impl Answers {
             load: LoadState::default(),
             alerts: Arc::default(),
             tenants: TenantState::default(),
+            feeds: Default::default(),
             edge: Default::default(),
         };
         Self {

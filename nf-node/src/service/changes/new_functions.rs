@@ -49,6 +49,8 @@ pub(crate) fn needs_level_3(config: &ChainConfig, chain: &Chain) -> Option<&'sta
     let features = [
         ("a mapping for each connection", config.maps_connections()),
         ("`service_timeout`", !config.service_timeouts.is_empty()),
+        ("`url` or `timeout_s` of a set", config.has_feeds()),
+        ("[chain.dns]", config.dns.is_some()),
         ("a named pool", config.nat.iter().any(|nat| !nat.pools.is_empty())),
         ("`check_handshake`", config.firewall.iter().any(|it| it.check_handshake.is_some())),
         ("a lifetime below that of its RFC", config.timeouts.below_rfcs().next().is_some()),

@@ -1,5 +1,6 @@
 //! Commits the entries of connections that bring their external port to a NAT for servers.
 
+use super::store_client::{StoreClient, busy, read};
 use crate::functions::nat::nat44::adopted::is_written;
 use crate::pipe::SteeredChain;
 use crate::service::messages::detours::encode;
@@ -10,27 +11,13 @@ use crate::service::messages::nat::adoption::{
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::feature::{Answering, Asked, Feature};
 use crate::service::state::node_state::NodeState;
-use crate::service::state::nonce::draw_nonce;
 use core::net::SocketAddr;
-use core::sync::atomic::{AtomicU64, Ordering};
 use futures::future::try_join_all;
 use nearstate_placement::FlowTuple;
-use nearstate_store::transaction::Refusal::{IdForgotten, NotThisSlot};
-use nearstate_store::{
-    Condition, Endpoint, Key, Outcome, ShardId, Transaction, TransactionId, Version, Write,
-};
-use std::sync::OnceLock;
+use nearstate_store::{Condition, Endpoint, Key, Outcome, Transaction, Version, Write};
 
 #[derive(Default)]
-pub(super) struct Adoption {
-    client: OnceLock<Client>,
-}
-
-/// This process among the clients of the store.
-struct Client {
-    number: u64,
-    serials: AtomicU64,
-}
+pub(super) struct Adoption(StoreClient);
 
 impl Feature for Adoption {
     fn questions(&self) -> &'static [&'static str] {
@@ -43,15 +30,13 @@ impl Feature for Adoption {
             if all.len() > ADOPTED_MAX {
                 return Err(Refusal::for_good(format!("send at most {ADOPTED_MAX} connections")));
             }
-            let number = draw_nonce().map_err(Refusal::for_now)?;
-            let client = self.client.get_or_init(|| Client { number, serials: AtomicU64::new(1) });
-            let adopting = all.into_iter().map(|it| client.adopt(node, &asked.tenant.chain, it));
+            let adopting = all.into_iter().map(|it| self.adopt(node, &asked.tenant.chain, it));
             Ok(encode(&try_join_all(Vec::from_iter(adopting)).await?))
         })
     }
 }
 
-impl Client {
+impl Adoption {
     async fn adopt(
         &self,
         node: &NodeState,
@@ -79,7 +64,7 @@ impl Client {
 
     /// Commits a step, unless an earlier question has.
     async fn take(&self, node: &NodeState, step: &Transaction) -> Result<Adopted, Refusal> {
-        match self.commit(node, step.clone()).await? {
+        match self.0.commit(node, step.clone()).await? {
             Outcome::Committed(_) => return Ok(Ok(())),
             Outcome::ConditionFailed(_) => {}
             _ => return Ok(Err("the table or the quota has no room".to_owned())),
@@ -99,20 +84,10 @@ impl Client {
                 let mut removal = Transaction { slot: step.slot, ..Transaction::default() };
                 removal.conditions.push(Condition::Version(key, version));
                 removal.writes.push(Write::Delete(key));
-                self.commit(node, removal).await?;
+                self.0.commit(node, removal).await?;
             }
         }
         Ok(())
-    }
-
-    async fn commit(&self, node: &NodeState, mut step: Transaction) -> Result<Outcome, Refusal> {
-        let serial = self.serials.fetch_add(1, Ordering::Relaxed);
-        step.id = TransactionId { client: self.number, serial };
-        let outcome = node.cluster.running_store()?.commit(shard_of(node, &step)?, &step).await;
-        match outcome.map_err(Refusal::for_now)? {
-            Outcome::Elsewhere(_) | Outcome::Refused(NotThisSlot | IdForgotten) => Err(busy()),
-            decided => Ok(decided),
-        }
     }
 }
 
@@ -125,11 +100,10 @@ struct Found {
 }
 
 async fn entries_of(node: &NodeState, step: &Transaction) -> Result<Vec<Found>, Refusal> {
-    let store = node.cluster.running_store()?;
     let mut found = Vec::new();
     for write in &step.writes {
         let Write::Put { key, value, .. } = *write else { continue };
-        let entry = store.read(shard_of(node, step)?, step.slot, &key).await.map_err(|_| busy())?;
+        let entry = read(node, step.slot, &key).await?;
         found.extend(entry.map(|it| Found {
             key,
             version: it.version,
@@ -137,12 +111,4 @@ async fn entries_of(node: &NodeState, step: &Transaction) -> Result<Vec<Found>, 
         }));
     }
     Ok(found)
-}
-
-fn shard_of(node: &NodeState, step: &Transaction) -> Result<ShardId, Refusal> {
-    node.cluster.view.map().shard_of(step.slot).ok_or_else(busy)
-}
-
-fn busy() -> Refusal {
-    Refusal::for_now("a slot, its owner or a mapping is changing; try again")
 }

@@ -6,11 +6,14 @@ mod balancer;
 mod detours;
 mod edge;
 mod feedback;
+mod feeds;
 mod kernel_path;
 mod meter;
 pub(crate) mod nat;
 mod nat_records;
 mod routing;
+mod sockets;
+mod store_client;
 
 use crate::config::node::NodeConfig;
 use crate::service::state::feature::Feature;
@@ -20,10 +23,14 @@ use nearstate_store::host::world;
 
 /// Returns all features. A feature that needs another gets it as an argument here.
 pub(crate) fn all(config: &NodeConfig) -> Vec<Box<dyn Feature>> {
+    let sockets = sockets::Sockets::default();
+    let counts = balancer::Counts::default();
     vec![
         Box::new(routing::Routing),
         Box::new(detours::Detours),
-        Box::new(balancer::Balancer::default()),
+        Box::new(balancer::Balancer::new(sockets.clone(), counts.clone())),
+        Box::new(feeds::Feeds::new(sockets.clone(), counts)),
+        Box::new(sockets),
         Box::new(feedback::FeedbackLoop::default()),
         Box::new(edge::Edge),
         Box::new(meter::Meter),

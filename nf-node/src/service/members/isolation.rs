@@ -8,15 +8,18 @@
 use super::leaderless_shards::has_contact;
 use crate::pipe::driver::Announcer;
 use crate::service::state::system_view::SystemView;
+use core::future::pending;
 use nearstate_placement::planning::service::Wake;
 use nearstate_placement::planning::stalls;
 use nearstate_placement::{Map, MemberState};
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::server::driver::Store;
-use nearstate_store::{NodeId, Time};
+use nearstate_store::{NodeId, ShardId, Time};
 
 /// Longest time between two checks.
 const CHECK_INTERVAL_MS: u64 = 500;
+/// An owner that hands its shard over has spoken within this time.
+const SILENT_MS: u64 = 100;
 
 /// Counts the live members that this node has contact with, including itself.
 pub(crate) fn count_contacts(
@@ -33,6 +36,24 @@ pub(crate) fn count_contacts(
 pub(crate) fn is_isolated(map: &Map, me: NodeId, now: Time, contacts: &[(NodeId, Time)]) -> bool {
     let all = map.members.iter().filter(|member| member.state.is_live()).count();
     count_contacts(map, me, now, contacts) * 2 <= all
+}
+
+/// Announces the shared addresses when this node replaces a silent owner of the system shard.
+///
+/// The map shows that member as suspected only later, and a switch may still send to its port.
+pub(crate) async fn announce_takeovers(store: &Store, view: &SystemView, announcer: &Announcer) {
+    let me = Some(store.node());
+    let Some(mut status) = store.watch(ShardId::SYSTEM) else { return pending().await };
+    while status.wait_for(|it| it.leader != me).await.is_ok()
+        && status.wait_for(|it| it.leader == me).await.is_ok()
+    {
+        let before = view.map().shard(ShardId::SYSTEM).and_then(|it| Some(it.owner?.0));
+        let contact = store.peer_contacts().into_iter().find(|(node, _)| Some(*node) == before);
+        if contact.is_some_and(|(_, last)| last.plus_ms(SILENT_MS) < boot_now()) {
+            announcer.announce();
+        }
+    }
+    pending().await
 }
 
 /// Tells the node's router whether the node is isolated or stalled. Ends when the node does.

@@ -8,6 +8,7 @@ pub mod dry_run;
 pub mod edge_state;
 pub(crate) mod envelope;
 pub(crate) mod feedback;
+pub mod feeds;
 pub(crate) mod file_transfer;
 pub(crate) mod filter;
 pub(crate) mod functions;

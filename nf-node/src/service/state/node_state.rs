@@ -2,6 +2,7 @@
 
 use super::cluster::Cluster;
 use super::feature::Feature;
+use super::feed_state::FeedState;
 use super::kernel::KernelView;
 use super::served::{Served, ServedTenant, StaleFlows};
 use super::tenant_state::TenantState;
@@ -55,6 +56,7 @@ pub(crate) struct NodeState {
     pub(crate) load: LoadState,
     pub(crate) alerts: Arc<AlertState>,
     pub(crate) tenants: TenantState,
+    pub(crate) feeds: FeedState,
     pub(crate) edge: EdgeState,
 }
 

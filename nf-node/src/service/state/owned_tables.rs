@@ -2,7 +2,7 @@
 
 use super::node_state::NodeState;
 use nearstate_store::host::clock::boot_now;
-use nearstate_store::{Key, ShardId, TableReader, TableScan, Value};
+use nearstate_store::{Entry, Key, ShardId, TableReader, TableScan};
 use std::collections::BTreeMap;
 
 /// Entries that are copied from a table at a time.
@@ -17,14 +17,14 @@ pub(crate) fn owned_tables(state: &NodeState) -> BTreeMap<u16, TableReader> {
 }
 
 /// Visits the entries of the slots that a table holds.
-pub(crate) fn for_each_entry(table: &TableReader, mut visit: impl FnMut(&Key, &Value)) {
+pub(crate) fn for_each_entry(table: &TableReader, mut visit: impl FnMut(&Key, &Entry)) {
     let mut next = Some(0);
     while let Some(from) = next {
         let scan = TableScan { from, entries_max: STEP_ENTRIES, cells_max: u32::MAX, slot: None };
         let (entries, rest) = scan.run(table);
         // Two tables have the entries of a slot that moves.
         for found in entries.iter().filter(|found| table.holds(found.entry.slot)) {
-            visit(&found.key, &found.entry.value);
+            visit(&found.key, &found.entry);
         }
         next = rest;
     }

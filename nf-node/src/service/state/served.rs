@@ -20,11 +20,16 @@ pub(crate) struct ServedTenant {
     pub(crate) chain: Arc<SteeredChain>,
     /// What the chain was made from.
     pub(crate) config: Arc<ChainConfig>,
+    /// The revision of the feeds in it, if the node had any.
+    pub(crate) fed: Option<u64>,
 }
+
+/// The [mark](ServedTenant::mark) of `default`.
+pub(crate) const DEFAULT: TenantId = TenantId(0);
 
 impl ServedTenant {
     pub(crate) fn new(name: &str, chain: SteeredChain, config: ChainConfig) -> Self {
-        Self { name: name.into(), chain: Arc::new(chain), config: Arc::new(config) }
+        Self { name: name.into(), chain: Arc::new(chain), config: Arc::new(config), fed: None }
     }
 
     /// Returns the id in the keys of its entries.
@@ -34,7 +39,7 @@ impl ServedTenant {
 
     /// Returns the id with which routers mark its frames, drops and alerts.
     pub(crate) fn mark(&self) -> TenantId {
-        if self.is_default() { TenantId(0) } else { self.id() }
+        if self.is_default() { DEFAULT } else { self.id() }
     }
 
     pub(crate) fn is_default(&self) -> bool {
@@ -100,6 +105,10 @@ impl Served {
             DEFAULT_TENANT => Some(&self.default),
             name => self.roster.tenants.get(name).map(|it| &it.served),
         }
+    }
+
+    pub(crate) fn with_mark(&self, mark: TenantId) -> Option<&ServedTenant> {
+        self.all().find(|it| it.mark() == mark)
     }
 
     pub(crate) fn with_id(&self, id: TenantId) -> Option<&ServedTenant> {

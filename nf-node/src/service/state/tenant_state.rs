@@ -1,13 +1,15 @@
 //! What a node knows of the cluster's tenants.
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, UNEXPECTED_REPLY};
 use crate::config::tenant::{INDEX, Roster};
 use crate::service::messages::refusal::Refusal;
 use crate::service::messages::tenants::{Demands, TenantAnswer, TenantQuestion};
 use core::time::Duration;
 use nearstate_placement::messages::pages::{PageAnswer, PageCopy, PageQuestion};
+use nearstate_placement::system::pages::{PageChange, PageRefusal};
+use nearstate_store::consensus::ProposeError;
 use nearstate_store::host::world;
-use nearstate_store::{NodeId, ShardId, Time};
+use nearstate_store::{NodeId, Reply, ShardId, Time};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -93,6 +95,13 @@ impl Cluster {
         owner.ok_or_else(|| Refusal::for_now("the system shard has no owner; try again"))
     }
 
+    /// Waits until another member owns it. A frozen one would keep a question until its timeout.
+    pub(crate) async fn until_other_system_owner(&self) {
+        let mut maps = self.view.follow();
+        let owner = self.system_owner();
+        while self.system_owner() == owner && maps.changed().await.is_ok() {}
+    }
+
     /// Asks the owner of the system shard for pages.
     pub(crate) async fn ask_pages(&self, question: PageQuestion) -> Result<PageAnswer, Refusal> {
         let owner = self.system_owner()?;
@@ -105,5 +114,30 @@ impl Cluster {
             Some(TenantAnswer::Pages(answer)) => Ok(answer),
             _ => Err(Refusal::for_now("the owner of the system shard does not answer; try again")),
         }
+    }
+}
+
+/// Proposes an entry for the pages. Returns their revision, or `None` if another change was faster.
+pub(crate) async fn propose(
+    cluster: &Cluster,
+    entry: Vec<u8>,
+    timeout: Duration,
+) -> Result<Option<u64>, Refusal> {
+    if cluster.view.settings().level < TENANTS_LEVEL {
+        return Err(Refusal::for_good(PageRefusal::LevelTooLow));
+    }
+    match cluster.running_store()?.propose_within(ShardId::SYSTEM, entry, timeout).await {
+        Ok(Reply::System(bytes)) => match PageChange::decode_reply(&bytes) {
+            Some(Ok(revision)) => Ok(Some(revision)),
+            Some(Err(PageRefusal::Changed)) => Ok(None),
+            Some(Err(refusal)) => Err(Refusal::for_good(refusal)),
+            None => Err(Refusal::for_now(UNEXPECTED_REPLY)),
+        },
+        Ok(_) => Err(Refusal::for_now(UNEXPECTED_REPLY)),
+        Err(ProposeError::Unknown) => Err(Refusal::for_now(
+            "no majority has confirmed the change in time, and it may still take effect: \
+             `nearstate tenant list` or `sets list` shows whether it does",
+        )),
+        Err(error) => Err(error.into()),
     }
 }

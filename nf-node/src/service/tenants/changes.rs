@@ -16,17 +16,17 @@ use crate::router::layout::{Layout, LayoutParts};
 use crate::service::changes::new_functions;
 use crate::service::messages::refusal::Refusal;
 use crate::service::messages::tenants::{TenantChange, TenantOutcome};
-use crate::service::state::cluster::{Cluster, UNEXPECTED_REPLY};
+use crate::service::state::cluster::Cluster;
 use crate::service::state::in_force::InForce;
 use crate::service::state::node_state::NodeState;
 use crate::service::state::tenant_state::TENANTS_LEVEL;
+pub(super) use crate::service::state::tenant_state::propose;
 use core::time::Duration;
 use nearstate_placement::messages::pages::PageCopy;
 use nearstate_placement::system::pages::{PageChange, PageRefusal};
-use nearstate_store::consensus::{PAYLOAD_BYTES_MAX, ProposeError, Timing};
+use nearstate_store::consensus::{PAYLOAD_BYTES_MAX, Timing};
 use nearstate_store::host::clock::wall_ms;
 use nearstate_store::host::world;
-use nearstate_store::{Reply, ShardId};
 use serde::Serialize;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -54,31 +54,6 @@ pub(super) fn change_of(roster: &Roster, index: Index) -> PageChange {
 
 pub(super) fn with_record(change: PageChange, name: &str, record: &TenantRecord) -> PageChange {
     change.put([TENANTS, name].concat(), json(record))
-}
-
-/// Proposes an entry for the pages. Returns their revision, or `None` if another change was faster.
-pub(super) async fn propose(
-    cluster: &Cluster,
-    entry: Vec<u8>,
-    timeout: Duration,
-) -> Result<Option<u64>, Refusal> {
-    if cluster.view.settings().level < TENANTS_LEVEL {
-        return Err(Refusal::for_good(PageRefusal::LevelTooLow));
-    }
-    match cluster.running_store()?.propose_within(ShardId::SYSTEM, entry, timeout).await {
-        Ok(Reply::System(bytes)) => match PageChange::decode_reply(&bytes) {
-            Some(Ok(revision)) => Ok(Some(revision)),
-            Some(Err(PageRefusal::Changed)) => Ok(None),
-            Some(Err(refusal)) => Err(Refusal::for_good(refusal)),
-            None => Err(Refusal::for_now(UNEXPECTED_REPLY)),
-        },
-        Ok(_) => Err(Refusal::for_now(UNEXPECTED_REPLY)),
-        Err(ProposeError::Unknown) => Err(Refusal::for_now(
-            "no majority has confirmed the change in time, and it may still take effect: \
-             `nearstate tenant list` shows whether it does",
-        )),
-        Err(error) => Err(error.into()),
-    }
 }
 
 /// Keeps a refusal that names a node from a tenant.

@@ -2,6 +2,7 @@
 
 use super::installer::{ClusterSteering, Installer};
 use super::{RETRY_PAUSE, pause};
+use crate::config::feeds;
 use crate::config::tenant::{DEFAULT_TENANT, Roster, Tenant};
 use crate::pipe::Stages as _;
 use crate::router::edge::{SessionLanes, Treatment};
@@ -9,6 +10,7 @@ use crate::router::layout::Layout;
 use crate::router::tenants::{Sockets, TenantRouting};
 use crate::service::state::node_state::NodeState;
 use crate::service::state::served::{PipeCounts, ServedPage, ServedRoster, ServedTenant};
+use nearstate_placement::system::pages::Pages;
 use nearstate_store::host::world;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,8 +18,48 @@ use std::sync::Arc;
 /// How often a starting node asks for the tenants before it starts without them.
 const FIRST_TRIES: usize = 5;
 
-/// The chain of one revision of a tenant, or why this node cannot make it.
-type Built = (Arc<Tenant>, Result<ServedTenant, String>);
+/// The chain of one revision of a tenant and of its feeds, or why this node cannot make it.
+#[derive(Clone, Debug)]
+struct Built {
+    tenant: Arc<Tenant>,
+    fed: Option<u64>,
+    chain: Result<ServedTenant, String>,
+}
+
+fn revision_of_feeds(tenant: &Tenant, pages: Option<&Pages>) -> Option<u64> {
+    pages.filter(|_| tenant.file.chain.has_feeds()).map(|it| feeds::revision_of(it, tenant.id()))
+}
+
+impl Built {
+    fn new(tenant: &Arc<Tenant>, pages: Option<&Pages>, steering: ClusterSteering) -> Self {
+        let fed = revision_of_feeds(tenant, pages);
+        let mut config = tenant.chain_config();
+        pages.inspect(|pages| config.feed(pages, tenant.id()));
+        let chain = match config.has_feeds() && fed.is_none() {
+            true => Err("it waits for the feeds of the chain".to_owned()),
+            false => tenant.chain_of(&config, steering.slots).map_err(|error| error.to_string()),
+        };
+        let chain = chain.map(|chain| {
+            let chain = steering.steer(chain, tenant.record.version.number);
+            ServedTenant { fed, ..ServedTenant::new(&tenant.file.name, chain, config) }
+        });
+        Self { tenant: tenant.clone(), fed, chain }
+    }
+
+    fn has_feeds_of(&self, pages: Option<&Pages>) -> bool {
+        self.fed == revision_of_feeds(&self.tenant, pages)
+    }
+}
+
+/// Returns the feeds. The first tenant with one makes the node fetch them.
+async fn feeds_for(roster: &Roster, state: &NodeState) -> Option<Arc<Pages>> {
+    match state.feeds.known() {
+        None if roster.tenants.values().any(|it| it.file.chain.has_feeds()) => {
+            state.feeds.newest(&state.cluster).await.ok()
+        }
+        known => known,
+    }
+}
 
 /// Follows the roster for the packet threads of a node.
 #[derive(Clone, Debug, Default)]
@@ -45,8 +87,9 @@ impl LiveRoster {
         if roster.tenants.is_empty() {
             return live;
         }
+        let pages = feeds_for(&roster, state).await;
         let built = world::compute(async move {
-            live.build(&roster, steering);
+            live.build(&roster, pages.as_deref(), steering);
             live
         });
         built.await.unwrap_or_default()
@@ -61,6 +104,7 @@ impl LiveRoster {
         let mut rosters = state.tenants.roster.subscribe();
         let mut layouts = state.routing().map(|routing| routing.follow_layout());
         let mut stale = state.stale_flows.of_further.subscribe();
+        let mut feeds = state.feeds.pages.subscribe();
         loop {
             self.catch_up(state).await;
             let new_layout =
@@ -68,6 +112,7 @@ impl LiveRoster {
             tokio::select! {
                 _ = rosters.changed() => {}
                 _ = stale.changed() => {}
+                _ = feeds.changed() => {}
                 Some(_) = new_layout => {}
             }
         }
@@ -85,11 +130,13 @@ impl LiveRoster {
                 ServedRoster { revision: roster.revision, problems, ..ServedRoster::default() };
             return state.publish(|all| all.roster = Arc::new(served));
         };
+        let pages = feeds_for(&roster, state).await;
+        let has_feeds = self.built.values().all(|it| it.has_feeds_of(pages.as_deref()));
         let layout = routing.layout();
         let stale = state.stale_flows.take_further();
         let has_layout = self.layout.as_ref().is_some_and(|it| Arc::ptr_eq(it, &layout));
         if roster.revision == 0
-            || roster.revision == before.revision && has_layout && stale.is_empty()
+            || roster.revision == before.revision && has_layout && has_feeds && stale.is_empty()
         {
             return;
         }
@@ -100,13 +147,13 @@ impl LiveRoster {
                 && !roster.unreadable.contains_key(name)
         };
         state.edge.until_closed(is_removed).await;
-        if roster.tenants.values().any(|it| it.file.chain.contacted_servers().next().is_some()) {
+        if roster.tenants.values().any(|it| it.file.chain.contacts_servers()) {
             self.socket_lanes = routing.socket_lanes().cloned();
         }
         let mut next = self.clone();
         let steering = ClusterSteering::of(state);
         let planned = world::compute(async move {
-            next.build(&roster, steering);
+            next.build(&roster, pages.as_deref(), steering);
             let served = next.serve(&roster, &before, layout.clone());
             let installation = next.installer.plan(&before, served, &stale, &layout);
             (next, installation)
@@ -117,18 +164,13 @@ impl LiveRoster {
     }
 
     /// Makes the chains that have changed.
-    fn build(&mut self, roster: &Roster, steering: ClusterSteering) {
+    fn build(&mut self, roster: &Roster, pages: Option<&Pages>, steering: ClusterSteering) {
         let mut before = core::mem::take(&mut self.built);
         for (name, tenant) in &roster.tenants {
-            let known = before.remove(name).filter(|(old, _)| old.revision == tenant.revision);
-            let built = known.unwrap_or_else(|| {
-                let version = tenant.record.version.number;
-                let served = tenant.chain(steering.slots).map(|chain| {
-                    let chain = steering.steer(chain, version);
-                    ServedTenant::new(name, chain, tenant.chain_config())
-                });
-                (tenant.clone(), served.map_err(|error| error.to_string()))
-            });
+            let is_same =
+                |it: &Built| it.tenant.revision == tenant.revision && it.has_feeds_of(pages);
+            let known = before.remove(name).filter(is_same);
+            let built = known.unwrap_or_else(|| Built::new(tenant, pages, steering));
             self.built.insert(name.clone(), built);
         }
     }
@@ -150,12 +192,12 @@ impl LiveRoster {
         for name in roster.tenants.keys().chain(roster.unreadable.keys()) {
             let built = self.built.get(name);
             let is_same =
-                |old: &&Arc<ServedPage>| built.is_none_or(|it| it.0.id() == old.tenant.id());
+                |old: &&Arc<ServedPage>| built.is_none_or(|it| it.tenant.id() == old.tenant.id());
             let old = before.tenants.get(name).filter(is_same);
             served
                 .problems
-                .extend(built.and_then(|it| it.1.clone().err()).map(|why| (name.clone(), why)));
-            let new = built.and_then(|(tenant, chain)| Some((tenant, chain.as_ref().ok()?)));
+                .extend(built.and_then(|it| it.chain.clone().err()).map(|why| (name.clone(), why)));
+            let new = built.and_then(|it| Some((&it.tenant, it.chain.as_ref().ok()?)));
             let Some((tenant, made)) = new.or(old.map(|it| (&it.tenant, &it.served))) else {
                 continue;
             };

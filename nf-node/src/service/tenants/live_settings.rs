@@ -9,6 +9,7 @@
 use super::installer::{ClusterSteering, Installation, InstalledPipe, Installer};
 use crate::chain::Chain;
 use crate::config::chain::ChainConfig;
+use crate::config::feeds;
 use crate::config::files::{FileContent, digests_in};
 use crate::config::node::NodeConfig;
 use crate::config::tenant::DEFAULT_TENANT;
@@ -21,17 +22,23 @@ use crate::service::join::last_settings::LastSettings;
 use crate::service::state::error::NodeError;
 use crate::service::state::in_force::InForce;
 use crate::service::state::node_state::NodeState;
-use crate::service::state::served::ServedTenant;
-use futures::future::join_all;
+use crate::service::state::served::{DEFAULT, ServedTenant};
+use futures::future::{Either, join_all};
+use nearstate_placement::system::pages::Pages;
 use nearstate_placement::system::settings::Settings;
 use nearstate_store::Doorbell;
 use nearstate_store::host::world;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
 
 /// Pause before a failed save is repeated.
 const SAVE_PAUSE: Duration = Duration::from_secs(1);
+
+/// Feeds wait so many times as long as the last chain took, which bounds their load.
+const REST_FACTOR: u32 = 3;
+const REST_MAX: Duration = Duration::from_secs(5);
 
 /// The way to give a pipe a new chain, and the bell that wakes it.
 type WayToPipe = (Arc<ChainUpdates<SteeredChain>>, Arc<Doorbell>);
@@ -46,6 +53,8 @@ pub struct LiveSettings {
     /// Gets the newest document, for the next cluster.
     last: Option<Arc<LastSettings>>,
     lineage: u64,
+    /// The revision of the feeds at the last try to make a chain.
+    fed: Option<u64>,
 }
 
 impl LiveSettings {
@@ -70,6 +79,7 @@ impl LiveSettings {
             config: Arc::new(config),
             disk,
             last: None,
+            fed: None,
             lineage: identity.life.lineage,
         }
     }
@@ -87,6 +97,7 @@ impl LiveSettings {
 
     async fn follow_versions(&mut self, node: &NodeState) {
         let mut all = node.cluster.view.follow_settings();
+        self.fed = node.served().default.fed;
         loop {
             let settings = all.borrow_and_update().clone();
             let files = shared_files::gather(&node.cluster, newest_document(&settings)).await;
@@ -102,14 +113,15 @@ impl LiveSettings {
                 _ => {}
             }
             if settings.number() > node.served().default.chain.version()
-                && let Ok(files) = files
+                && let Ok(files) = &files
             {
-                self.load(settings.clone(), files, node).await;
+                self.load(settings.clone(), files.clone(), node).await;
             }
             if let Some(last) = self.last.as_ref().filter(|_| saved.is_ok()) {
                 // This node may still offer the settings of an earlier cluster.
                 let offered = last.at_start().map(|saved| saved.document.clone());
-                shared_files::sweep(&node.cluster, settings, offered.unwrap_or_default()).await;
+                shared_files::sweep(&node.cluster, settings.clone(), offered.unwrap_or_default())
+                    .await;
             }
             let changed = async {
                 match saved {
@@ -119,10 +131,41 @@ impl LiveSettings {
                     }
                 }
             };
-            if self.forget_stale_flows_until(node, changed).await.is_err() {
+            if self.follow_feeds_until(node, &settings, files.ok(), changed).await.is_err() {
                 return core::future::pending().await;
             }
         }
+    }
+
+    /// Makes another chain of these settings for each change of their feeds, until `end` resolves.
+    async fn follow_feeds_until<T>(
+        &mut self,
+        node: &NodeState,
+        settings: &Arc<Settings>,
+        files: Option<Vec<FileContent>>,
+        end: impl Future<Output = T>,
+    ) -> T {
+        let mut end = core::pin::pin!(end);
+        let mut feeds = node.feeds.pages.subscribe();
+        let mut rest_until = Instant::now();
+        while let Some(files) = &files
+            && (self.config.has_feeds()
+                || settings.number() > node.served().default.chain.version())
+        {
+            let has_news = async {
+                // The node's state has the sender, so this wait cannot fail.
+                let _ = feeds.wait_for(|pages| own_revision(pages) != self.fed).await;
+                sleep_until(rest_until).await;
+            };
+            let next = futures::future::select(end.as_mut(), Box::pin(has_news));
+            if let Either::Left((ended, _)) = self.forget_stale_flows_until(node, next).await {
+                return ended;
+            }
+            let began = Instant::now();
+            self.load(settings.clone(), files.clone(), node).await;
+            rest_until = Instant::now() + REST_MAX.min(began.elapsed() * REST_FACTOR);
+        }
+        self.forget_stale_flows_until(node, end).await
     }
 
     /// Empties the flow caches whenever a feature asks for that, until `end` resolves.
@@ -170,11 +213,14 @@ impl LiveSettings {
     async fn load(&mut self, settings: Arc<Settings>, files: Vec<FileContent>, node: &NodeState) {
         let version = settings.number();
         let steering = ClusterSteering::of(node);
+        let pages = node.feeds.known();
+        self.fed = own_revision(&pages);
         let made = world::compute(async move {
-            let (config, chain) = make_chain(&settings, &files, steering.slots)?;
+            let (config, chain) = make_chain(&settings, &files, pages.as_deref(), steering.slots)?;
             Ok((signatures_of(&config), config, chain))
         });
-        let made = made.await.map_err(|error| error.to_string()).flatten();
+        let made = self.forget_stale_flows_until(node, made).await;
+        let made = made.map_err(|error| error.to_string()).flatten();
         let made = made.and_then(|made| self.installer.serve_alerts(&made.1).map(|()| made));
         let (signatures, config, chain) = match made {
             Ok(made) => made,
@@ -187,14 +233,25 @@ impl LiveSettings {
                 return;
             }
         };
-        let tenant = ServedTenant::new(DEFAULT_TENANT, steering.steer(chain, version), config);
+        if config.has_feeds() && self.fed.is_none() {
+            return node.feeds.want();
+        }
+        let is_new = version > node.served().default.chain.version();
+        let mut tenant = ServedTenant::new(DEFAULT_TENANT, steering.steer(chain, version), config);
+        tenant.fed = self.fed;
         let former = core::mem::replace(&mut self.config, tenant.config.clone());
         self.installer.install(node, Installation::Default { tenant, former }).await;
         node.alerts.set_signatures(signatures);
         node.has_unusable_settings.store(false, Ordering::Relaxed);
         node.lacks_chain.send_if_modified(core::mem::take);
-        tracing::info!(version, "new settings decide on packets");
+        if is_new {
+            tracing::info!(version, "new settings decide on packets");
+        }
     }
+}
+
+fn own_revision(pages: &Option<Arc<Pages>>) -> Option<u64> {
+    pages.as_ref().map(|pages| feeds::revision_of(pages, DEFAULT))
 }
 
 /// Does [`first_stages`] once the node has the files. Another thread compiles the signatures first,
@@ -214,9 +271,12 @@ pub(crate) async fn load_first_stages(
             let mut chain = InForce::read(&settings).map_or(own, |in_force| in_force.newest);
             let named = digests_in(newest_document(&settings)).into_iter();
             chain.supply_files(&named.filter_map(|it| shelf.get(it)).collect::<Vec<_>>());
-            signatures_of(&chain)
+            (signatures_of(&chain), chain.has_feeds())
         });
-        let signatures = signatures.await.map_err(NodeError::Thread)?;
+        let (signatures, has_feeds) = signatures.await.map_err(NodeError::Thread)?;
+        if has_feeds && let Err(refusal) = node.feeds.newest(&node.cluster).await {
+            tracing::warn!("takes no packets until it has the feeds of its chain: {refusal}");
+        }
         if node.cluster.view.settings().mark() == mark {
             node.alerts.set_signatures(signatures);
             return first_stages(node, first, &config.chain, config.steer_seed);
@@ -236,12 +296,14 @@ pub(crate) fn first_stages(
     steer_seed: u32,
 ) -> Result<(SteeredChain, ChainConfig), NodeError> {
     let settings = node.cluster.view.settings();
+    let pages = node.feeds.known();
+    let is_complete = !config.has_feeds() && config.files().all(|file| file.content().is_some());
     let (chain, used, version) = match settings.number() {
-        0 | 1 if config.files().all(|file| file.content().is_some()) => (first, config.clone(), 1),
+        0 | 1 if is_complete => (first, config.clone(), 1),
         version => {
             let named = digests_in(newest_document(&settings)).into_iter();
             let files: Vec<_> = named.filter_map(|it| node.cluster.shelf.get(it)).collect();
-            match make_chain(&settings, &files, first.slots()) {
+            match make_chain(&settings, &files, pages.as_deref(), first.slots()) {
                 Ok((used, chain)) => (Arc::new(chain), used, version),
                 Err(error) if version <= 1 => return Err(NodeError::Settings(error)),
                 // The cluster needs its members to take the correction of an operator.
@@ -254,7 +316,12 @@ pub(crate) fn first_stages(
         }
     };
     let stages = SteeredChain::new(chain, steer_seed).with_version(version);
-    let tenant = ServedTenant::new(DEFAULT_TENANT, stages.clone(), used.clone());
+    let mut tenant = ServedTenant::new(DEFAULT_TENANT, stages.clone(), used.clone());
+    tenant.fed = own_revision(&pages);
+    if used.has_feeds() && pages.is_none() {
+        node.feeds.want();
+        node.lacks_chain.send_replace(true);
+    }
     node.prepare(&tenant);
     node.publish(|all| all.default = tenant);
     Ok((stages, used))
@@ -264,10 +331,12 @@ pub(crate) fn first_stages(
 fn make_chain(
     settings: &Settings,
     files: &[FileContent],
+    feeds: Option<&Pages>,
     slots: u32,
 ) -> Result<(ChainConfig, Chain), String> {
     let mut in_force = InForce::read(settings)?;
     in_force.newest.supply_files(files);
+    feeds.inspect(|pages| in_force.newest.feed(pages, DEFAULT));
     let chain = in_force.parts().chain(slots).map_err(|error| error.to_string())?;
     Ok((in_force.plan.without_waiting(&in_force.newest), chain))
 }
@@ -296,11 +365,11 @@ mod tests {
     #[test]
     fn a_version_that_a_node_cannot_use_gives_no_chain() {
         let changed = FIRST.replace("[]", "[\"deny in any\"]");
-        let (config, _) = make_chain(&settings(&changed), &[], 16).unwrap();
+        let (config, _) = make_chain(&settings(&changed), &[], None, 16).unwrap();
         assert_eq!(config.firewall.unwrap().rules, ["deny in any"]);
         // A key and a rule of a later release.
         for (from, to) in [("rules", "zones"), ("[]", "[\"limit in any\"]")] {
-            let later = make_chain(&settings(&FIRST.replace(from, to)), &[], 16);
+            let later = make_chain(&settings(&FIRST.replace(from, to)), &[], None, 16);
             assert!(later.is_err(), "{to}");
         }
     }
@@ -346,7 +415,7 @@ mod tests {
                 settings.versions.push(SettingsVersion { number, document, ..Default::default() });
                 for _ in 0..2 {
                     settings.address_plan = planned.tables.text_with(&planned.plan);
-                    prop_assert_eq!(make_chain(&settings, &[], 16).err(), None);
+                    prop_assert_eq!(make_chain(&settings, &[], None, 16).err(), None);
                     planned.plan.waiting.clear();
                 }
             }

@@ -54,17 +54,12 @@ pub(crate) async fn follow_roster(state: &NodeState) {
     let NodeState { cluster, tenants, .. } = state;
     // The view has the senders, so the waits cannot fail.
     let _ = cluster.view.follow_settings().wait_for(|it| it.level >= TENANTS_LEVEL).await;
-    let mut maps = cluster.view.follow();
     loop {
-        let owner = cluster.system_owner();
-        // An owner that is frozen would keep the question until its timeout.
-        let replaced =
-            async { while cluster.system_owner() == owner && maps.changed().await.is_ok() {} };
         tokio::select! {
             fetched = tenants.fetch(cluster, ROSTER_WAIT_MS) => if fetched.is_err() {
                 pause(RETRY_PAUSE).await;
             },
-            () = replaced => {}
+            () = cluster.until_other_system_owner() => {}
         }
     }
 }

@@ -1,16 +1,14 @@
 //! How a service of the load balancer chooses its backends, and how it checks them.
 
 use super::service::is_default;
-use super::{ChainConfig, LoadBalancerConfig, ProxyVersion, ServiceConfig};
+use super::{ChainConfig, ProxyVersion, ServiceConfig};
 use crate::duration;
 use core::fmt;
-use core::net::SocketAddr;
 use core::ops::RangeInclusive;
 use core::str::FromStr;
 use nearstate_store::Endpoint;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::collections::BTreeSet;
 
 /// Defines a setting that is one of some words, in any letter case. The first is the default.
 macro_rules! words {
@@ -240,14 +238,16 @@ impl BalancingMethod {
     pub(crate) const fn keeps_clients(self) -> bool {
         matches!(self, Self::ClientAddress | Self::ClientHost)
     }
-
-    pub(super) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
 impl ChainConfig {
-    /// Returns the servers to which nodes open connections of their own: the checked backends.
+    /// Whether nodes open connections of their own for this chain.
+    #[doc(hidden)]
+    pub fn contacts_servers(&self) -> bool {
+        self.fetches() || self.contacted_servers().next().is_some()
+    }
+
+    /// Returns the checked backends. The settings do not name the addresses of other servers.
     #[doc(hidden)]
     pub fn contacted_servers(&self) -> impl Iterator<Item = Endpoint> {
         let checked = self.services().iter().filter_map(|it| Some((it, it.check.as_ref()?)));
@@ -257,17 +257,6 @@ impl ChainConfig {
                 Endpoint::new(it.endpoint.ip(), port)
             })
         })
-    }
-}
-
-impl LoadBalancerConfig {
-    /// Returns protocol and endpoint of each backend that several services have.
-    pub(crate) fn shared_backends(&self) -> BTreeSet<(u8, SocketAddr)> {
-        let all = self.service.iter().flat_map(|service| {
-            service.backends.iter().map(|backend| (service.protocol.number(), backend.endpoint))
-        });
-        let mut seen = BTreeSet::new();
-        all.filter(|backend| !seen.insert(*backend)).collect()
     }
 }
 
@@ -299,6 +288,9 @@ impl ServiceConfig {
         let check = check.map(|effect| format!("check of {address}: {effect}"));
         let others =
             changed.map(move |(key, _)| format!("{key} of {address}: new flows follow it"));
-        method.into_iter().chain(check).chain(others)
+        let ports = (self.ports != old.ports).then(|| {
+            format!("ports of {address}: {}; flows of removed ones are cut", self.written_address())
+        });
+        ports.into_iter().chain(method).chain(check).chain(others)
     }
 }

@@ -22,9 +22,10 @@ impl ChainConfig {
             ("`tcp_window`", firewall.is_some_and(|it| it.tcp_window.is_some())),
             ("`least-connections`", methods.any(|it| it == BalancingMethod::LeastConnections)),
             (
-                "a backend of several services",
-                self.load_balancer.iter().any(|it| !it.shared_backends().is_empty()),
+                "a backend of several services or ports",
+                self.load_balancer.iter().any(|it| !it.sharing_backends().is_empty()),
             ),
+            ("`max_connections`", self.services().iter().any(|it| it.has_limits())),
             ("`retries`", self.services().iter().any(|it| it.retries > 0)),
             ("`proxy_protocol`", self.services().iter().any(|it| it.proxy_protocol.is_some())),
             ("`feedback`", names.contains(&"feedback")),

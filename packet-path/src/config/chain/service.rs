@@ -1,45 +1,46 @@
 //! A service of the load balancer, and its backends.
 
-use super::{BalancingMethod, ChainConfig, CheckConfig, CheckKind, branches};
-use crate::duration;
+use super::written_service::WrittenService;
+use super::{BalancingMethod, ChainConfig, CheckConfig, CheckKind};
 use crate::packet::proxy_header::ProxyVersion;
 use core::net::{IpAddr, SocketAddr};
+use core::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 /// A service of the load balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(try_from = "WrittenService", into = "WrittenService")]
 pub struct ServiceConfig {
     /// The transport protocol.
     pub protocol: ServiceProtocol,
-    /// The virtual endpoint, such as `203.0.113.80:443`.
+    /// The virtual endpoint, such as `203.0.113.80:443`. Of several ports it has the first.
     pub address: SocketAddr,
+    /// All ports, if there are several.
+    #[doc(hidden)]
+    pub ports: Vec<RangeInclusive<u16>>,
+    /// Whether flows keep their port. The backends then have that of `address` here.
+    #[doc(hidden)]
+    pub keeps_port: bool,
+    /// [`ChainConfig::feed`] adds their addresses to `backends`.
+    #[doc(hidden)]
+    pub named_backends: Vec<NamedBackend>,
     /// The backends that serve it.
     pub backends: Vec<BackendConfig>,
     /// How a new flow gets its backend.
-    #[serde(default, skip_serializing_if = "BalancingMethod::is_default")]
     pub method: BalancingMethod,
     /// The health check of the backends.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<CheckConfig>,
     /// The addresses that backends see in place of the clients'. Without any they see the clients.
-    #[serde(default, deserialize_with = "branches::addresses")]
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub source_nat: Vec<IpAddr>,
     /// The version of the PROXY header that tells backends the client's address.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub proxy_protocol: Option<ProxyVersion>,
     /// How many other backends a connection tries if one refuses or ignores its SYN.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub retries: u8,
     /// Whether all backups stand in together. Otherwise only the first that is up does.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub all_backups: bool,
     /// The time in which a backend that is new or up again reaches its weight.
-    #[serde(default, deserialize_with = "duration::seconds", skip_serializing_if = "is_default")]
     pub slow_start_s: u32,
     /// How long after its last new flow a client's address keeps its backend.
-    #[serde(default, deserialize_with = "duration::seconds", skip_serializing_if = "is_default")]
     pub affinity_s: u32,
 }
 
@@ -54,6 +55,9 @@ impl ServiceConfig {
         Self {
             protocol,
             address,
+            ports: Vec::new(),
+            keeps_port: false,
+            named_backends: Vec::new(),
             backends,
             method: BalancingMethod::default(),
             check: None,
@@ -84,6 +88,17 @@ impl ServiceConfig {
         self.check.as_ref().is_some_and(|check| check.starts_down)
     }
 
+    /// Returns the backends, and one without an address for each name.
+    pub(crate) fn listed(&self) -> impl Iterator<Item = &BackendConfig> {
+        self.backends.iter().chain(self.named_backends.iter().map(|it| &it.template))
+    }
+
+    /// Whether a backend has a limit of connections.
+    #[doc(hidden)]
+    pub fn has_limits(&self) -> bool {
+        self.listed().any(|it| it.max_connections.is_some())
+    }
+
     /// Returns the first key that nodes below level 3 cannot read.
     #[doc(hidden)]
     pub fn needs_level_3(&self) -> Option<&'static str> {
@@ -92,6 +107,10 @@ impl ServiceConfig {
             ("the method round-robin", self.method == BalancingMethod::RoundRobin),
             ("the method each-datagram", self.method == BalancingMethod::EachDatagram),
             ("`proxy_protocol`", self.proxy_protocol.is_some()),
+            ("`max_connections`", self.has_limits()),
+            ("a service with several ports", !self.ports.is_empty()),
+            ("a backend without a port", self.keeps_port),
+            ("a backend with a name", !self.named_backends.is_empty()),
             ("`retries`", self.retries > 0),
             ("`backup`", self.all_backups || self.backends.iter().any(|it| it.backup)),
             ("`check_port`", self.backends.iter().any(|it| it.check_port.is_some())),
@@ -148,9 +167,28 @@ pub struct BackendConfig {
     /// The port of its probes, in place of that of the check.
     #[serde(default, skip_serializing_if = "is_default")]
     pub check_port: Option<u16>,
+    /// Its most open connections through this service, at all nodes together.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub max_connections: Option<u32>,
+    /// The position of the name that has this address, among those of the service.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub of_name: Option<usize>,
 }
 
-const fn weight() -> u16 {
+/// A name in DNS. Each of its addresses is a backend.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct NamedBackend {
+    /// In small letters.
+    pub host: String,
+    /// Its position in the written list.
+    pub at: usize,
+    /// Has all but the address.
+    pub template: BackendConfig,
+}
+
+pub(super) const fn weight() -> u16 {
     1
 }
 
@@ -163,7 +201,14 @@ impl BackendConfig {
     /// Creates a backend with the defaults of all other keys.
     #[must_use]
     pub const fn new(endpoint: SocketAddr, weight: u16) -> Self {
-        Self { endpoint, weight, backup: false, check_port: None }
+        Self {
+            endpoint,
+            weight,
+            backup: false,
+            check_port: None,
+            max_connections: None,
+            of_name: None,
+        }
     }
 }
 
@@ -180,11 +225,17 @@ impl ChainConfig {
     #[doc(hidden)]
     pub fn needs_two_sides(&self) -> Option<&'static str> {
         let shows_clients = self.services().iter().any(|it| it.source_nat.is_empty());
+        let is_service = |host| self.services().iter().any(|it| it.address.ip() == host);
+        let mut backends = self.services().iter().flat_map(|it| &it.backends);
         let reasons = [
             ("a NAT", self.nat.is_some() || self.nat64.is_some()),
             ("a zone or an uplink", !self.zones.is_empty() || !self.uplinks.is_empty()),
             ("a chain without `load-balancer`", self.load_balancer.is_none()),
             ("a service without `source_nat`", shows_clients),
+            (
+                "a service at the address of a backend",
+                backends.any(|it| is_service(it.endpoint.ip())),
+            ),
         ];
         reasons.into_iter().find_map(|(reason, applies)| applies.then_some(reason))
     }

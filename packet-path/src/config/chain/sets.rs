@@ -1,9 +1,13 @@
 //! The named sets of a chain: their tables, their content, and changes of single elements.
 
+use super::service::is_default;
 use super::{ChainConfig, ChainConfigError};
+use crate::config::feeds::{self, JsonPath, Url};
 use crate::config::files::SettingsFile;
+use crate::duration;
 use crate::nf::rules::{Element, Kind, Set, SetBuilder, Sets, check_count, elements_of};
 use serde::{Deserialize, Deserializer, Serialize};
+use std::sync::Arc;
 
 /// Most sets of a chain.
 const SETS_MAX: usize = 4096;
@@ -24,6 +28,21 @@ pub struct SetConfig {
     /// Elements that the set does not have, whatever `elements` and the file say.
     #[serde(default, deserialize_with = "texts", skip_serializing_if = "Vec::is_empty")]
     pub except: Vec<String>,
+    /// The time after which an element expires, unless it was added with another one.
+    #[serde(default, deserialize_with = "duration::seconds", skip_serializing_if = "is_default")]
+    pub timeout_s: u32,
+    /// Where the cluster downloads further elements.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub url: Option<Url>,
+    /// Where the elements stand, if the download is JSON.
+    #[serde(default, deserialize_with = "JsonPath::list", skip_serializing_if = "is_default")]
+    pub json_path: Vec<JsonPath>,
+    /// The time between two downloads. 0 stands for an hour.
+    #[serde(default, deserialize_with = "duration::seconds", skip_serializing_if = "is_default")]
+    pub interval_s: u32,
+    /// The texts that [`SetConfig::feed`] has taken.
+    #[serde(skip)]
+    pub(crate) fed: Vec<Arc<str>>,
 }
 
 fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
@@ -60,6 +79,12 @@ impl SetContent {
         self.0.elements()
     }
 
+    /// Whether the set has a part of an element.
+    #[doc(hidden)]
+    pub fn overlaps(&self, element: &str) -> bool {
+        element.parse().is_ok_and(|element| self.0.overlaps(element))
+    }
+
     /// Whether the set has all of an element.
     ///
     /// # Errors
@@ -77,7 +102,10 @@ impl SetConfig {
     }
 
     fn build(&self) -> Result<Set, WrongKey> {
-        let mut set = SetBuilder::default();
+        // A kind that came with a feed could make the rules invalid.
+        let mut set =
+            if self.has_feed() { SetBuilder::of_addresses() } else { SetBuilder::default() };
+        self.fed.iter().for_each(|text| set.include_fed(text));
         if let Some(file) = &self.file {
             for (number, line) in file.lines().map_err(|why| wrong("file", why))? {
                 let at_line = |why| wrong("file", format!("{}, line {number}: {why}", file.path()));
@@ -116,7 +144,7 @@ impl SetConfig {
         Ok(())
     }
 
-    /// Removes elements. Those in the file become exceptions, which stay when the file changes.
+    /// Removes elements. Those of a file or a URL become exceptions, which stay when that changes.
     ///
     /// # Errors
     /// As [`SetConfig::content`].
@@ -124,7 +152,9 @@ impl SetConfig {
         let removed = Self { elements: texts.to_vec(), ..Self::default() }.content()?;
         cut_out(&mut self.elements, &removed.0)?;
         let left = self.content()?;
-        let in_file = removed.0.elements().filter(|element| left.0.overlaps(*element));
+        let excepted = Self { elements: self.except.clone(), ..Self::default() }.content()?;
+        let may_come = |element| self.url.is_some() && !excepted.0.covers(element);
+        let in_file = removed.0.elements().filter(|it| left.0.overlaps(*it) || may_come(*it));
         self.except.extend(in_file.map(|element| element.to_string()));
         Ok(())
     }
@@ -152,6 +182,7 @@ impl ChainConfig {
             let message = format!("a chain has at most {SETS_MAX} sets: join some");
             return Err(ChainConfigError::Function { key: "set".to_owned(), message });
         }
+        feeds::check(self)?;
         let mut sets = Sets::of_zones(self.built_zones()?);
         let mut listed = 0;
         for (at, config) in self.sets.iter().enumerate() {

@@ -105,6 +105,11 @@ impl NodeConfig {
         if let Some(setting) = self.chain.needs_two_sides() {
             return Err(range("router.outside", &"missing", &format!("there for {setting}")));
         }
+        for address in self.chain.services().iter().map(|it| it.address.ip()) {
+            if router.inside.addresses.iter().any(|it| it.network.reserves(address)) {
+                return Err(range("address", &address, "that of a host, and not of its network"));
+            }
+        }
         let is_shared =
             |host: &IpAddr| router.inside.addresses.iter().any(|it| it.address == *host);
         let Some(host) = self.chain.displaced_host(self.hosts()).or(self.hosts().find(is_shared))

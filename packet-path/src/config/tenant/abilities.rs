@@ -2,7 +2,7 @@
 
 use super::checks::require;
 use super::{TenantError, TenantFile};
-use crate::config::chain::{ChainConfig, Remote};
+use crate::config::chain::{ChainConfig, Remote, ServiceConfig};
 use crate::nf::timeouts::Timeouts;
 
 /// Most backends of a tenant with a health check, and most probes a second from one node to them.
@@ -63,6 +63,10 @@ pub const ABILITIES: &[Ability] = &[
         support: Support::Yes("from level 3 on, for 128 backends and 64 probes a second"),
     },
     Ability {
+        name: "[names, URLs and timed elements](feeds.md#tenants)",
+        support: Support::Yes("for 16 names and 8 sets, through its own router"),
+    },
+    Ability {
         name: "[BGP and BFD](bgp.md)",
         support: Support::Yes("as a [customer](provider-edge.md)"),
     },
@@ -82,10 +86,10 @@ fn has_own_marks(chain: &ChainConfig) -> bool {
 }
 
 /// Checks the limits that the table names. All tenants share one thread for their probes.
-pub(super) fn check_limits(chain: &ChainConfig) -> Result<(), TenantError> {
+pub(crate) fn probes_fit(services: &[ServiceConfig]) -> Result<(), TenantError> {
     let mut backends = 0;
     let mut per_s = 0.0;
-    for (at, service) in chain.services().iter().enumerate() {
+    for (at, service) in services.iter().enumerate() {
         let Some(check) = &service.check else { continue };
         backends += service.backends.len();
         per_s += service.backends.len() as f64 * 1000.0 / f64::from(check.interval_ms.max(1));

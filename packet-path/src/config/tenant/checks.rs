@@ -1,10 +1,11 @@
 //! Checks the file of a tenant by itself, and its chain against what the operator allows.
 
-use super::abilities::{ABILITIES, Support, check_limits};
+use super::abilities::{ABILITIES, Support, probes_fit};
 use super::{DEFAULT_TENANT, Grant, TenantError, TenantFile};
 use crate::config::address_plan::{NAT_POOL, NAT64_POOL, section};
 use crate::config::chain::ChainConfig;
 use crate::config::edge::check_customer;
+use crate::config::feeds;
 use crate::config::router::{Named, PortNames, is_name};
 use crate::extension::registry::listable;
 use crate::functions::balancer::maglev::TABLE_SIZE;
@@ -126,7 +127,8 @@ impl TenantFile {
         if let Some(key) = lacking.find_map(|it| it.conflict_in(self)) {
             require(false, key, || "exists only for the cluster's own chain: remove it".into())?;
         }
-        check_limits(chain)?;
+        probes_fit(chain.services())?;
+        feeds::check_tenant(chain)?;
         require(chain.services().len() <= SERVICES_MAX, "chain.load_balancer.service", || {
             format!("stands more than {SERVICES_MAX} times")
         })?;

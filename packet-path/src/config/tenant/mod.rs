@@ -24,6 +24,7 @@ use crate::config::router::{RouterConfig, RouterSide};
 use crate::config::text::{self, CHAIN_TABLES, NODE_TABLES, Table};
 use crate::nf::topology::OUTSIDE;
 use crate::packet::prefix::Prefix;
+pub(crate) use abilities::probes_fit;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;

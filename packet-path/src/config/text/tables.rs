@@ -131,6 +131,7 @@ pub const CHAIN_TABLES: &[Table] = &[
             "detours",
             "service_timeout",
             "set",
+            "dns",
             "zone",
             "uplink",
             "nat",
@@ -157,7 +158,11 @@ pub const CHAIN_TABLES: &[Table] = &[
     ),
     ("chain.nat.pool", &["name", "addresses", "match"]),
     ("chain.service_timeout", &["protocol", "port", "servers", "idle_s", "transitory_s"]),
-    ("chain.set", &["name", "elements", "file", "except"]),
+    (
+        "chain.set",
+        &["name", "elements", "file", "except", "timeout_s", "url", "json_path", "interval_s"],
+    ),
+    ("chain.dns", &["servers", "interval_s", "hold_s"]),
     ("chain.zone", &["name", "side", "networks", "nat"]),
     ("chain.uplink", &["attachment", "addresses"]),
     ("chain.nat.static", &["external", "inside", "protocol"]),
@@ -245,7 +250,10 @@ pub const CHAIN_TABLES: &[Table] = &[
             "proxy_protocol",
         ],
     ),
-    ("chain.load_balancer.service.backends", &["endpoint", "weight", "backup", "check_port"]),
+    (
+        "chain.load_balancer.service.backends",
+        &["endpoint", "weight", "backup", "check_port", "max_connections"],
+    ),
     (
         "chain.timeouts",
         &["udp_s", "dns_s", "tcp_established_s", "tcp_transitory_s", "icmp_s", "seen_within_ms"],

@@ -6,6 +6,7 @@
 //! **Invariant:** Racing first flows of one client get one backend. Test:
 //! `a_client_keeps_its_backend_at_all_nodes_until_its_affinity_expires`.
 
+use super::by_service::ByService;
 use super::load_balancer::entries::ClientFlow;
 use super::load_balancer::{Choice, Phase, segment};
 use super::policy::endpoint;
@@ -14,7 +15,6 @@ use crate::nf::decisions::BalancerStep;
 use crate::packet::headers::tcp::Segment;
 use nearstate_placement::Side;
 use nearstate_store::{Endpoint, Key, Value};
-use std::collections::BTreeMap;
 
 /// The value is a [`Choice`], with the entry's lifetime in the place of the epoch.
 pub(super) const AFFINITY: State =
@@ -22,14 +22,23 @@ pub(super) const AFFINITY: State =
         .lifetime("affinity_s after the client's last new flow")
         .described_by(describe);
 
-/// The lifetimes in seconds, by protocol and endpoint of the service.
 #[derive(Debug)]
-struct Recorder(BTreeMap<(u8, Endpoint), u32>);
+struct Recorder(ByService<Terms>);
+
+#[derive(Clone, Copy, Debug)]
+struct Terms {
+    /// Has the first port, so that a client gets one backend at all ports.
+    service: Endpoint,
+    keeps_port: bool,
+    ttl_s: u32,
+}
 
 pub(super) fn build(setup: &mut Setup<'_>) {
-    let services = setup.chain().services().iter().filter(|it| it.affinity_s > 0);
-    let all = services.map(|it| ((it.protocol.number(), endpoint(it.address)), it.affinity_s));
-    let recorder = Recorder(all.collect());
+    let mut recorder = Recorder(ByService::new(setup));
+    for it in setup.chain().services().iter().filter(|it| it.affinity_s > 0) {
+        let service = endpoint(it.address);
+        recorder.0.insert(it, Terms { service, keeps_port: it.keeps_port, ttl_s: it.affinity_s });
+    }
     if !recorder.0.is_empty() {
         setup.wrap("chain", recorder);
     }
@@ -50,17 +59,20 @@ impl PacketFunction for Recorder {
         let flow = ClientFlow::of(call.packet());
         let may_open = call.side() == Side::Outside
             && segment(call.packet()).is_none_or(|segment| segment == Segment::Syn);
-        let Some(&ttl_s) = self.0.get(&(flow.protocol, flow.service)).filter(|_| may_open) else {
+        let terms = self.0.get(flow.protocol, &flow.service).filter(|_| may_open);
+        let Some(&Terms { service, keeps_port, ttl_s }) = terms else {
             return call.inner();
         };
-        let key = key(flow);
+        let key = key(ClientFlow { service, ..flow });
         let slot = call.slot_of(&key);
         // If the selector finds a newer entry than this read, the write fails and undoes nothing.
         let found = call.peek(slot, &key)?;
         call.inner()?;
         let is_chosen =
             matches!(call.decisions().balancing, Some(BalancerStep::Opens | BalancerStep::Moves));
-        let new = Choice { to: call.tuple().destination, phase: Phase::Plain, epoch: ttl_s.into() };
+        let reached = call.tuple().destination;
+        let to = if keeps_port { Endpoint { port: service.port, ..reached } } else { reached };
+        let new = Choice { to, phase: Phase::Plain, epoch: ttl_s.into() };
         let is_due = match &found {
             Some(old) => is_chosen && Choice::decode(&old.value) != new,
             None => call.has_requests(),

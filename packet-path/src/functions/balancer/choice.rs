@@ -96,8 +96,13 @@ impl<'a> Candidates<'a> {
 
     /// Returns the next backend in a circle of all. So retries reach each, whatever the method is.
     pub(super) fn after(self, failed: usize) -> Option<usize> {
-        let mut circle = (failed + 1..self.table.backends.len()).chain(0..failed);
-        circle.find(|backend| self.contains(*backend))
+        self.circle_from(failed + 1).find(|backend| *backend != failed)
+    }
+
+    /// Returns all in the order of the table, beginning at a place of it.
+    pub(super) fn circle_from(self, first: usize) -> impl Iterator<Item = usize> {
+        let circle = (first..self.table.backends.len()).chain(0..first);
+        circle.filter(move |backend| self.contains(*backend))
     }
 
     fn all(self) -> impl Iterator<Item = usize> {

@@ -33,15 +33,16 @@ impl Connections {
         *sum = sum.saturating_add(count);
     }
 
-    /// Counts an entry if it is the backend's one of an open flow.
+    /// Counts an entry if it is the backend's one of an open flow through this chain.
     #[doc(hidden)]
-    pub fn count(&mut self, key: &Key, value: &Value) {
+    pub fn count(&mut self, key: &Key, value: &Value, chain: &Chain) {
         let protocol = key.protocol();
         if key.kind() == KeyKind::BalanceReply as u8
             && has_ports(protocol)
             && let Choice { to, phase: Phase::Plain | Phase::Opening, .. } = Choice::decode(value)
         {
-            self.add(BackendId { protocol, service: to, backend: key.ends().1 }, 1);
+            let id = BackendId { protocol, service: to, backend: key.ends().1 };
+            self.add(id.listed_in(chain.built_in()).unwrap_or(id), 1);
         }
     }
 

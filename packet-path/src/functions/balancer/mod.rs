@@ -6,10 +6,13 @@
 
 mod affinity;
 pub(crate) mod balanced_life;
+mod by_service;
 mod choice;
 pub mod connections;
 pub mod findings;
 pub mod hairpin;
+#[doc(hidden)]
+pub mod limits;
 pub mod load_balancer;
 pub mod maglev;
 pub mod outages;
@@ -23,7 +26,17 @@ pub(super) mod source_nat;
 mod tests;
 pub mod verdicts;
 
+use crate::chain::Function;
 use crate::extension::{Definition, Loss, Phase, Term};
+pub(crate) use settings::CHECKED_MAX;
+
+#[inline]
+pub(crate) fn balancer_in(functions: &[Function]) -> Option<&load_balancer::LoadBalancer> {
+    functions.iter().find_map(|function| match function {
+        Function::LoadBalancer(balancer) => Some(balancer),
+        _ => None,
+    })
+}
 
 const BACKEND_DOWN: Term = Term::new(
     "backend-down",
@@ -49,9 +62,9 @@ pub(super) static SELECTOR: Definition = Definition::new(
 )
 .in_phase(Phase::Rules)
 .part_of("load-balancer")
-.states(&[affinity::AFFINITY])
-.counters(&[RETRIES])
-.reasons(&[BACKEND_DOWN, SERVICE_DOWN, BACKEND_TAKEN, BACKEND_REFUSED])
+.states(&[affinity::AFFINITY, limits::COUNT, limits::UNIT])
+.counters(&[RETRIES, limits::SPILLED])
+.reasons(&[BACKEND_DOWN, SERVICE_DOWN, BACKEND_TAKEN, BACKEND_REFUSED, limits::FULL])
 .losses(&[
     Loss::of_node("no verdict on a backend; another node takes over its probes"),
     Loss::new("the system shard's majority", "verdicts on backends stay as they are"),

@@ -1,5 +1,6 @@
 //! How one service treats its flows, in the form that packets read.
 
+use super::limits::Limits;
 use super::{BACKEND_DOWN, BACKEND_REFUSED, BACKEND_TAKEN, RETRIES, SERVICE_DOWN};
 use crate::config::chain::{BalancingMethod, ServiceConfig};
 use crate::extension::{Counter, Reason, Setup};
@@ -24,6 +25,8 @@ pub(super) struct Policy {
     pub(super) all_backups: bool,
     pub(super) slow_start_ns: u64,
     pub(super) has_affinity: bool,
+    pub(super) has_names: bool,
+    pub(super) limits: Option<Limits>,
     pub(super) retries: Option<Retries>,
     pub(super) backend_down: Reason,
     pub(super) service_down: Reason,
@@ -60,8 +63,11 @@ impl Policy {
             || !backups.is_empty()
             || service.slow_start_s > 0
             || service.affinity_s > 0
+            || service.has_limits()
             || setup.chain().function_names().contains(&"feedback");
-        if !(is_adaptive || shares_backends || service.check.is_some() || retries > 0) {
+        let has_names = !service.named_backends.is_empty();
+        if !(is_adaptive || has_names || shares_backends || service.check.is_some() || retries > 0)
+        {
             return None;
         }
         let count = service.backends.len();
@@ -72,6 +78,7 @@ impl Policy {
             made: setup.counter(&RETRIES, &label),
             refused: setup.labelled_reason(&BACKEND_REFUSED, &label).of_class(DropReason::TcpState),
         });
+        let limits = service.has_limits().then(|| Limits::new(service, table, &label, setup));
         let mut reason = |term| setup.labelled_reason(term, &label).of_class(DropReason::NoBackend);
         Some(Self {
             method,
@@ -84,6 +91,8 @@ impl Policy {
             all_backups: service.all_backups,
             slow_start_ns: u64::from(service.slow_start_s) * 1_000_000_000,
             has_affinity: service.affinity_s > 0,
+            has_names,
+            limits,
             retries,
             backend_down: reason(&BACKEND_DOWN),
             service_down: reason(&SERVICE_DOWN),

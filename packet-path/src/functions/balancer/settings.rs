@@ -9,9 +9,10 @@ use core::ops::RangeInclusive;
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::uri::PathAndQuery;
 use rustls_pki_types::ServerName;
+use std::collections::BTreeSet;
 
 /// Most checked backends of all services. Each needs a record of the cluster while it is down.
-pub(super) const CHECKED_MAX: usize = 1024;
+pub(crate) const CHECKED_MAX: usize = 1024;
 const RETRIES_MAX: u32 = 10;
 const SLOW_START_MAX_S: u32 = 3600;
 const AFFINITY_MAX_S: u32 = 86_400;
@@ -24,10 +25,16 @@ struct Fault {
     message: String,
 }
 
-pub(super) fn check(chain: &ChainConfig) -> Result<(), SettingsError> {
+/// `sharing` has the positions of the services that share backends.
+pub(super) fn check(chain: &ChainConfig, sharing: &BTreeSet<usize>) -> Result<(), SettingsError> {
+    if let Some(number) = chain.load_balancer.as_ref().and_then(|it| it.with_taken_port()) {
+        let message = "a port stands twice, or another service or a backend has it: remove one";
+        return Err(SettingsError::new(format!("service.{number}.address"), message));
+    }
     let mut checked = 0;
     for (number, service) in chain.services().iter().enumerate() {
-        if let Some(Fault { key, message }) = bad_option(service, chain) {
+        if let Some(Fault { key, message }) = bad_option(service, chain, sharing.contains(&number))
+        {
             return Err(SettingsError::new(format!("service.{number}.{key}"), message));
         }
         let Some(check) = &service.check else { continue };
@@ -45,22 +52,15 @@ pub(super) fn check(chain: &ChainConfig) -> Result<(), SettingsError> {
     Ok(())
 }
 
-fn bad_option(service: &ServiceConfig, chain: &ChainConfig) -> Option<Fault> {
+fn bad_option(service: &ServiceConfig, chain: &ChainConfig, shares: bool) -> Option<Fault> {
     let is_udp = service.protocol == ServiceProtocol::Udp;
     let spreads = service.method == BalancingMethod::EachDatagram;
     let has_header = service.proxy_protocol.is_some();
-    let shares_backends = || {
-        let mut shared = chain.load_balancer.iter().flat_map(|it| it.shared_backends());
-        shared.any(|(protocol, end)| {
-            protocol == service.protocol.number()
-                && service.backends.iter().any(|it| it.endpoint == end)
-        })
-    };
     let follows_numbers = || {
         chain.firewall.iter().any(|it| it.tcp_window.is_some())
             || chain.function_names().iter().any(|it| ["ips", "reassembly"].contains(it))
     };
-    let mut ports = service.backends.iter().filter_map(|it| it.check_port);
+    let mut ports = service.listed().filter_map(|it| it.check_port);
     let uses_all = service.check.iter().any(|it| it.when_all_down == WhenAllDown::UseAll);
     let conflict = first_conflict([
         ("retries", is_udp && service.retries > 0, "only TCP has it: remove it"),
@@ -72,7 +72,13 @@ fn bad_option(service: &ServiceConfig, chain: &ChainConfig) -> Option<Fault> {
             "it changes the numbers that `tcp_window`, `ips` and `reassembly` check: remove one",
         ),
         ("method", spreads && !is_udp, "only UDP has datagrams: use \"round-robin\""),
-        ("method", spreads && shares_backends(), "it needs backends that no other service has"),
+        ("method", spreads && shares, "it needs backends that no other service or port has"),
+        ("method", spreads && service.has_limits(), "it has no use for `max_connections`"),
+        (
+            "backends",
+            service.listed().any(|it| it.max_connections == Some(0)),
+            "`max_connections` is 0: leave it out for no limit, or drain with weight = 0",
+        ),
         ("affinity_s", spreads && service.affinity_s > 0, "the method excludes it: remove it"),
         (
             "slow_start_s",

@@ -1,6 +1,8 @@
 //! Real pipes under verdicts and counts, and a model of the properties L1 to L3.
 
+mod limits;
 mod options;
+mod ports;
 
 use super::connections::Connections;
 use super::findings::ProbeFailure;
@@ -107,7 +109,9 @@ impl Site {
     fn count(&self) -> Vec<u32> {
         let mut all = Connections::default();
         let entries = self.cluster.entries(KeyKind::BalanceReply as u8);
-        entries.iter().for_each(|(key, entry)| all.count(key, &entry.value));
+        entries
+            .iter()
+            .for_each(|(key, entry)| all.count(key, &entry.value, self.cluster.chain().chain()));
         all.impose(&self.services[0], self.cluster.chain().chain(), TestCluster::NODES as u16);
         (0..self.services[0].backends.len()).map(|backend| all.of(self.id(backend))).collect()
     }

@@ -3,8 +3,9 @@
 //!
 //! Verdicts are not in the settings, because each version of those moves the marker of every slot.
 
+use super::balancer_in;
 use super::findings::{Finding, ProbeFailure};
-use crate::chain::Chain;
+use crate::chain::{Chain, Function};
 use crate::config::chain::{BackendConfig, ServiceConfig, WhenAllDown};
 use crate::frame::Mark;
 use crate::functions::balancer::load_balancer::standing::{Health, Standing};
@@ -67,6 +68,14 @@ impl BackendId {
         let (service, backend) = rest.split_once('/')?;
         let [service, backend] = [service, backend].map(|text| text.parse().ok().map(endpoint));
         Some(Self { protocol: protocol.parse().ok()?, service: service?, backend: backend? })
+    }
+
+    /// Takes the endpoints of a flow, and names the backend that a chain has for them.
+    #[doc(hidden)]
+    pub fn listed_in(self, functions: &[Function]) -> Option<Self> {
+        let table = balancer_in(functions)?.service(self.protocol, &self.service)?;
+        let backend = table.backends[table.number_of(&self.backend)?].endpoint;
+        Some(Self { service: table.address, backend, ..self })
     }
 
     /// Returns what the pipes of a chain know about this backend.

@@ -9,6 +9,7 @@ use super::signals::{BackendSignals, ClientKey, Signals, Times};
 use super::stopwatches::Stopwatches;
 use crate::config::chain::ServiceConfig;
 use crate::extension::Call;
+use crate::functions::balancer::balancer_in;
 use crate::functions::balancer::load_balancer::segment;
 use crate::functions::balancer::verdicts::BackendId;
 use crate::packet::headers::tcp::Segment;
@@ -17,7 +18,7 @@ use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::Endpoint;
 use nearstate_store::splitmix::mix;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 /// A client that closes an unanswered connection after this time has given up. One that does so
@@ -26,7 +27,6 @@ const PATIENCE_US: u64 = 1_000_000;
 
 #[derive(Debug)]
 pub(super) struct Sensors {
-    services: BTreeSet<(u8, Endpoint)>,
     backends: BTreeMap<BackendId, Sensor>,
     opened: AtomicU64,
     untracked: AtomicU64,
@@ -93,7 +93,6 @@ impl Sensors {
         });
         let backends: BTreeMap<_, _> = ids.map(|id| (id, Sensor::default())).collect();
         Self {
-            services: backends.keys().map(|id| (id.protocol, id.service)).collect(),
             backends,
             opened: AtomicU64::new(0),
             untracked: AtomicU64::new(0),
@@ -136,7 +135,8 @@ impl Sensors {
 
     /// Counts a packet that wants to open a flow, if that is for a service.
     pub(super) fn note_attempt(&self, call: &Call<'_>, arrived: &FlowTuple) {
-        if !call.is_traced() && self.services.contains(&(arrived.protocol, arrived.destination)) {
+        let balancer = balancer_in(call.built_in()).filter(|_| !call.is_traced());
+        if balancer.is_some_and(|it| it.is_service(arrived.protocol, &arrived.destination)) {
             raise(&self.opened);
             self.note_client(call, arrived.source, arrived.destination, ClientEvent::Opened);
         }
@@ -160,7 +160,9 @@ impl Sensors {
             Side::Outside => (arrived.source, arrived.destination, leaving.destination),
             Side::Inside => (leaving.destination, leaving.source, arrived.source),
         };
-        let Some(sensor) = self.backends.get(&BackendId { protocol, service, backend }) else {
+        let id = BackendId { protocol, service, backend };
+        let of_range = || self.backends.get(&id.listed_in(call.built_in())?);
+        let Some(sensor) = self.backends.get(&id).or_else(of_range) else {
             return;
         };
         let transport = call.packet().parsed.transport;

@@ -8,7 +8,7 @@ use crate::packet::prefix::Prefix;
 use serde::{Deserialize, Serialize};
 
 /// Most backends of all services of a chain. Their measurements must fit into one message.
-const BACKENDS_MAX: usize = 1024;
+const BACKENDS_MAX: usize = crate::functions::balancer::CHECKED_MAX;
 /// The highest rate of a limit.
 pub(super) const FLOWS_PER_S_MAX: u32 = 1_000_000;
 /// The longest block of the policy, however often it is repeated.

@@ -108,6 +108,17 @@ pub(crate) struct SetBuilder {
 }
 
 impl SetBuilder {
+    pub(crate) fn of_addresses() -> Self {
+        Self { kind: Some(Kind::Addresses), ..Self::default() }
+    }
+
+    /// Adds the addresses of a feed, which its writer has checked and limited.
+    pub(crate) fn include_fed(&mut self, text: &str) {
+        let words = text.lines().filter_map(|line| line.split(' ').next());
+        let elements = words.filter_map(|word| Element::parse_as(Kind::Addresses, word).ok());
+        self.included.extend(elements.flat_map(Element::spans));
+    }
+
     /// Adds the elements of a line.
     pub(crate) fn include(&mut self, line: &str) -> Result<(), String> {
         for element in elements_of(line) {

@@ -28,6 +28,8 @@ pub struct Sockets {
     lanes: Arc<SessionLanes>,
     /// The endpoints that they contact, sorted.
     servers: Arc<[Endpoint]>,
+    /// Whether they contact others too, which only DNS names.
+    has_feeds: bool,
 }
 
 impl Sockets {
@@ -35,8 +37,8 @@ impl Sockets {
     pub fn of(chain: &ChainConfig, lanes: Option<&Arc<SessionLanes>>) -> Option<Self> {
         let mut servers = Vec::from_iter(chain.contacted_servers());
         servers.sort_unstable();
-        let lanes = lanes.filter(|_| !servers.is_empty())?.clone();
-        Some(Self { lanes, servers: servers.into() })
+        let lanes = lanes.filter(|_| chain.contacts_servers())?.clone();
+        Some(Self { lanes, servers: servers.into(), has_feeds: chain.fetches() })
     }
 
     pub(super) const fn lanes(&self) -> &Arc<SessionLanes> {
@@ -98,7 +100,7 @@ impl Vrf {
         let sockets = self.treatment.sockets.as_ref()?;
         let is_answer = matches!(parsed.transport, Transport::Tcp { .. } | Transport::Udp)
             && SOCKET_PORTS.contains(&parsed.tuple.destination.port)
-            && sockets.servers.binary_search(&parsed.tuple.source).is_ok();
+            && (sockets.has_feeds || sockets.servers.binary_search(&parsed.tuple.source).is_ok());
         if !is_answer {
             return None;
         }

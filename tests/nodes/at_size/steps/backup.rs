@@ -1,6 +1,6 @@
 //! Copies the cluster into a file, and compares a new cluster that starts with it.
 
-use super::{flows, functions, load, nat, placement, routing, store, tenants};
+use super::{feeds, flows, functions, load, nat, placement, routing, store, tenants};
 use crate::at_size::answers::{list, sum};
 use crate::at_size::items::LARGE;
 use crate::at_size::site::{DURABLE, NODES, SPARE_ENTRIES, Site};
@@ -64,6 +64,7 @@ pub(super) fn restore(site: &mut Site) {
     for (command, before) in UNCHANGED.iter().zip(before) {
         assert!(site.run(command) == before, "`{command}` differs");
     }
+    feeds::in_force(site);
     nat::mappings(site);
     tenants::lists(site);
     let large = site.json(&format!("usage --from yesterday --tenant {LARGE}"));

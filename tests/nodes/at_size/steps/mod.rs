@@ -3,6 +3,7 @@
 mod access;
 mod backup;
 mod cluster;
+mod feeds;
 mod flows;
 mod functions;
 mod load;
@@ -92,12 +93,14 @@ pub(super) const CHECKS: &[Step] = steps![
     functions::change_decisions,
     functions::reset_meter,
     flows::end,
+    feeds::add,
     // Changes of the cluster.
     routing::change_edge,
     placement::move_slots,
     placement::drain,
     cluster::lose_first_node,
     cluster::restart_durable_node,
+    feeds::in_force,
     placement::capacity,
     placement::add_shard,
     placement::rebalance,

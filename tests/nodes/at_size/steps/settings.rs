@@ -16,7 +16,7 @@ fn assert_has_rules(site: &Site, document: &Value) {
 }
 
 /// Checks that every node denies new flows to this endpoint.
-fn assert_denied(site: &Site, to: SocketAddr) {
+pub(super) fn assert_denied(site: &Site, to: SocketAddr) {
     let datagram = Datagram::outbound(SocketAddr::new(items::host(0), 999), to);
     for node in NODES {
         let outcome = site.switch.send(node, &[datagram], site.size.timeout);
@@ -26,7 +26,7 @@ fn assert_denied(site: &Site, to: SocketAddr) {
 
 /// Checks that a change comes into force at all nodes, and returns its version.
 #[track_caller]
-fn applied(site: &Site, report: &Value) -> u64 {
+pub(super) fn applied(site: &Site, report: &Value) -> u64 {
     assert_eq!(report["applied"], true);
     let version = number(&report["version"]);
     // A command does not wait for a node that is too busy to answer.

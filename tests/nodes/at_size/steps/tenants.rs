@@ -98,7 +98,7 @@ fn sets_and_backends(site: &mut Site) {
         ]
     };
     for report in both("sets list", "/sets") {
-        assert_eq!(column(list(&report["sets"]), "/name"), ["own"]);
+        assert_eq!(column(list(&report["sets"]), "/name"), ["own", "banned"]);
     }
     for report in both("sets show own", "/sets/own") {
         assert_eq!(report["elements"], json!([items::vlan(items::BALANCING).to_string()]));

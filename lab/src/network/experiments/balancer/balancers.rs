@@ -70,6 +70,7 @@ fn node_file(site: &Site<'_>, node: u16) -> String {
         "name = 'n{node}'\ncluster = 'lab'\nlisten = '10.0.0.1{node}:7001'\nstart.{start}\n\
          key-file = '{files}/key'\ndirectory = '{files}/n{node}'\n\
          state-directory = '{files}/n{node}'\nshared-memory-reads = false\n\
+         timing = {{ election-min-ms = 100, election-max-ms = 150 }}\n\
          port = {{ kind = 'auto', inside = 'eth0' }}\n\
          router.inside.addresses = ['10.0.0.81/24']\n[chain]\nfunctions = ['load-balancer']\n{}",
         SERVICES.map(service).concat()

@@ -86,6 +86,8 @@ pub(super) struct Seen {
     pub(super) good: AtomicU64,
     pub(super) at_standby: AtomicU64,
     pub(super) failed: AtomicU64,
+    /// Those of the failed questions that began after the event.
+    pub(super) failed_later: AtomicU64,
     /// The longest time between two good answers of a client.
     pub(super) pause_ms: AtomicU64,
 }
@@ -98,7 +100,8 @@ impl Seen {
         let mut answered_at = Instant::now();
         let mut happened_at = Instant::now();
         while in_a_row < SETTLED {
-            if !has_happened.load(Relaxed) {
+            let is_later = has_happened.load(Relaxed);
+            if !is_later {
                 in_a_row = 0;
                 happened_at = Instant::now();
             } else if happened_at.elapsed() > 2 * TIMEOUT {
@@ -115,7 +118,10 @@ impl Seen {
                     &self.good
                 }
                 Ok(None) => &self.at_standby,
-                Err(_) => &self.failed,
+                Err(_) => {
+                    self.failed_later.fetch_add(is_later.into(), Relaxed);
+                    &self.failed
+                }
             };
             count.fetch_add(1, Relaxed);
             std::thread::sleep(PAUSE);
@@ -133,7 +139,9 @@ impl Seen {
         let has_happened = &AtomicBool::new(false);
         std::thread::scope(|scope| {
             let client = |it| move || site.lab.at(USER, || self.keep_asking(it, has_happened));
-            let clients = Vec::from_iter(questions.iter().map(|it| scope.spawn(client(*it))));
+            // Clients in step would all have a question under way at the event, or none would.
+            let spread = questions.iter().inspect(|_| std::thread::sleep(PAUSE / SESSIONS as u32));
+            let clients = Vec::from_iter(spread.map(|it| scope.spawn(client(*it))));
             let outcome = event();
             has_happened.store(true, Relaxed);
             let ended = clients.into_iter().try_for_each(|it| it.join().expect("no client panics"));

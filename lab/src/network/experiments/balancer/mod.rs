@@ -56,6 +56,7 @@ fn take_turn(site: &Site<'_>, system: System, time: Duration) -> Result<Turn, La
         standby_at_start: start.at_standby.into_inner(),
         standby_in_switchover: switchover.at_standby.into_inner(),
         failed_requests: death.failed.into_inner(),
+        failed_later: death.failed_later.into_inner(),
         backend_pause_ms: death.pause_ms.into_inner(),
         bulk_mbit_s,
         requests_per_s,

@@ -22,6 +22,7 @@ pub(super) struct Turn {
     pub(super) standby_at_start: u64,
     pub(super) standby_in_switchover: u64,
     pub(super) failed_requests: u64,
+    pub(super) failed_later: u64,
     pub(super) backend_pause_ms: u64,
     pub(super) bulk_mbit_s: f64,
     pub(super) requests_per_s: f64,
@@ -45,7 +46,7 @@ impl Row {
     }
 }
 
-const ROWS: [Row; 9] = [
+const ROWS: [Row; 10] = [
     row("failed_transactions", "lost host: failed transactions", |it| {
         it.failed_transactions as f64
     })
@@ -61,6 +62,8 @@ const ROWS: [Row; 9] = [
     // Each client may have one request at the backend when that dies.
     row("failed_requests", "dead backend: failed requests", |it| it.failed_requests as f64)
         .at_most(SESSIONS),
+    row("failed_later", "dead backend: of them, begun after it", |it| it.failed_later as f64)
+        .at_most(0),
     row("backend_pause_ms", "dead backend: longest pause, ms", |it| it.backend_pause_ms as f64),
     row("bulk_mbit_s", "bulk TCP, Mbit/s", |it| it.bulk_mbit_s),
     row("requests_per_s", "requests/s on open connections", |it| it.requests_per_s),

@@ -47,6 +47,7 @@ pub(super) const CHANGES: &[Change] = &[
     Change { name: "addresses", needs_all_nodes: true, run: apply_settings },
     Change { name: "tenants", needs_all_nodes: false, run: change_tenants },
     Change { name: "block", needs_all_nodes: false, run: change_block },
+    Change { name: "feeds", needs_all_nodes: true, run: features::feeds::change },
     Change { name: "drain", needs_all_nodes: true, run: drain },
     Change { name: "rebalance", needs_all_nodes: true, run: rebalance },
     Change { name: "reload", needs_all_nodes: true, run: reload },

@@ -64,6 +64,7 @@ impl<'a> Runner<'a> {
         self.operator.apply("config", &settings::chain(&self.variant))?;
         self.operator.apply("tenant", &features::tenant(&self.variant))?;
         changes::send_block(self)?;
+        features::feeds::set_up(self)?;
         // A program that the kernel refuses is a fault of the product, and not of the machine.
         let metrics = Metrics::read(1)?;
         let refused = metrics.sum("nearstate_kernel_path_off{reason=\"refused\"");

@@ -1,12 +1,15 @@
 //! The third-party servers of the soak. All serve the same file.
 
 use super::features::BACKENDS;
-use super::sites::DMZ;
+use super::features::feeds::{self, LIST_SERVER, POOL_ADDRESSES};
+use super::settings::Variant;
+use super::sites::{DMZ, POOLED};
 use crate::network::address_plan::{Host, SERVER, SERVER_V6};
 use crate::network::error::LabError;
 use crate::network::namespaces::{Lab, expect, find_program};
 use crate::network::servers::{dns_arguments, nginx_temporary_paths, prepare_ftp, write_content};
 use crate::network::system_under_test::{Daemon, until};
+use rustix::process::Signal;
 use std::collections::BTreeMap;
 
 /// The size of the file: several segments, within the depth of the inspection.
@@ -46,7 +49,22 @@ impl<'a> Servers<'a> {
         servers.start_web("web", Host::Servers, "[::]:80 ipv6only=off", SERVER)?;
         servers.start_web("dmz", DMZ.host, "80", "127.0.0.1")?;
         BACKENDS.into_iter().try_for_each(|backend| servers.start_backend(backend))?;
-        Ok(servers)
+        servers.start_feeds().map(|()| servers)
+    }
+
+    fn start_feeds(&mut self) -> Result<(), LabError> {
+        feeds::write_files(self.lab, &Variant::default())?;
+        self.lab.ip(POOLED.host, &format!("addr add {}/24 dev eth0\n", POOL_ADDRESSES[1]))?;
+        self.start_web("list", Host::Clients, LIST_SERVER, LIST_SERVER)?;
+        self.start_web("pool", POOLED.host, "80 proxy_protocol; listen 81", "127.0.0.1:81")?;
+        let hosts = self.lab.directory().join("pool.hosts");
+        let words = "-k --conf-file=/dev/null --no-resolv --no-hosts --user=root --pid-file -H";
+        self.run("pool-dns", POOLED.host, "dnsmasq", &format!("{words} {}", hosts.display()))
+    }
+
+    /// Lets a server read its files again.
+    pub(super) fn reload(&self, name: &str) {
+        self.running[name].signal(Signal::HUP);
     }
 
     pub(super) fn start_backend(&mut self, backend: &str) -> Result<(), LabError> {

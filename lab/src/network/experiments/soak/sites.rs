@@ -30,7 +30,8 @@ pub(super) const DMZ: Site =
 pub(super) const TENANT: Site =
     Site { host: Host::Added("tenant"), vlan: 100, gateway: "10.1.0.1", address: "10.1.0.2" };
 pub(super) const SHOP: Site = Site { host: Host::Added("shop"), vlan: 102, ..TENANT };
-const SITES: [Site; 3] = [DMZ, TENANT, SHOP];
+pub(super) const POOLED: Site = Site { host: Host::Added("pool"), vlan: 103, ..TENANT };
+const SITES: [Site; 4] = [DMZ, TENANT, SHOP, POOLED];
 const SWITCH: Host = Host::Added("switch");
 
 /// Dropping it removes the added hosts.

@@ -8,16 +8,17 @@ use crate::config::chain::ServiceConfig;
 use crate::functions::balancer::load_balancer::Choice;
 use crate::nf::state_key::{KeyKind, source_of_client};
 use crate::packet::headers::tcp;
-use crate::service::messages::backends::Verdicts;
+use crate::pipe::SteeredChain;
+use crate::service::messages::backends::{BackendId, Verdicts};
 use crate::service::state::node_state::NodeState;
 use crate::service::state::owned_tables::{for_each_entry, owned_tables};
 use crate::service::state::served::Served;
 use core::time::Duration;
 use nearstate_placement::limits::END_KEYS_MAX;
 use nearstate_store::host::world;
-use nearstate_store::{Endpoint, Key, ShardId, TableReader, TenantId, Value};
+use nearstate_store::{Entry, Key, ShardId, TableReader, TenantId, Value};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep_until};
 
@@ -28,21 +29,23 @@ const SECOND_SEARCH_AFTER: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Backend {
     tenant: TenantId,
-    service: Endpoint,
-    endpoint: Endpoint,
+    id: BackendId,
     /// `None` stands for all connections, and an address for those with that source.
     source: Option<IpAddr>,
 }
 
 /// What a later state lacks.
 struct Lost {
-    backends: BTreeSet<Backend>,
+    /// Whether a backend, a source or a port may be gone.
+    has_backends: bool,
+    /// The earlier state and the later one.
+    states: [Serving; 2],
     forwards: BTreeMap<TenantId, LostForwards>,
 }
 
 impl Lost {
     fn is_empty(&self) -> bool {
-        self.backends.is_empty() && self.forwards.is_empty()
+        !self.has_backends && self.forwards.is_empty()
     }
 
     /// Whether an entry is the balancer's choice of a lost backend, or has a lost source.
@@ -55,18 +58,21 @@ impl Lost {
         let endpoint = Choice::decode(value).to;
         let given = table.get(&source_of_client(tenant, tcp::PROTOCOL, client, endpoint));
         let sources = [None, given.map(|it| Choice::decode(&it.value).to.ip())];
-        let is_lost =
-            |source| self.backends.contains(&Backend { tenant, service, endpoint, source });
+        let ends = BackendId { protocol: tcp::PROTOCOL, service, backend: endpoint };
+        let is_lost = |source| {
+            let flow = Backend { tenant, id: ends, source };
+            self.states.each_ref().map(|it| it.serves(flow)) == [Some(true), Some(false)]
+        };
         sources.into_iter().any(is_lost)
     }
 
     /// Returns a table's entries for connections that are lost, or may have used a lost forward.
     fn entries_in(&self, table: &TableReader) -> Vec<Key> {
         let mut keys = Vec::new();
-        for_each_entry(table, |key, value| {
+        for_each_entry(table, |key, Entry { value, .. }| {
             let forwards = self.forwards.get(&key.tenant());
             if forwards.is_some_and(|it| it.may_cut(key, value))
-                || !self.backends.is_empty() && self.has_backend_of(table, key, value)
+                || self.has_backends && self.has_backend_of(table, key, value)
             {
                 keys.push(*key);
             }
@@ -79,6 +85,7 @@ impl Lost {
 #[derive(Clone)]
 struct Serving {
     served: Served,
+    chains: BTreeMap<TenantId, Arc<SteeredChain>>,
     backends: BTreeSet<Backend>,
 }
 
@@ -93,19 +100,33 @@ impl Serving {
                 tenant.services().iter().flat_map(|it| serving(tenant.id(), it, &verdicts)),
             );
         }
-        Self { served, backends }
+        let chains = served.all().map(|it| (it.id(), it.chain.clone())).collect();
+        Self { served, chains, backends }
+    }
+
+    /// Whether a flow with these endpoints goes on. `None` if there is no such tenant.
+    fn serves(&self, flow: Backend) -> Option<bool> {
+        let listed = flow.id.listed_in(self.chains.get(&flow.tenant)?.chain().built_in());
+        Some(listed.is_some_and(|id| self.backends.contains(&Backend { id, ..flow })))
+    }
+
+    fn with_several_ports(&self) -> impl Iterator<Item = impl PartialEq> {
+        let all = self.served.all().flat_map(|it| it.services());
+        all.filter(|it| !it.ports.is_empty()).map(|it| (it.address, &it.ports, it.keeps_port))
     }
 
     /// Compares with a later state. The entries of a removed tenant end anyway.
     fn lost_in(&self, later: &Self) -> Lost {
-        let chains = BTreeMap::from_iter(later.served.all().map(|it| (it.id(), &it.chain)));
-        let backends = self.backends.difference(&later.backends);
+        let chains = &later.chains;
+        let mut backends = self.backends.difference(&later.backends);
         let forwards = self.served.all().filter_map(|old| {
             let new = chains.get(&old.id()).filter(|new| !Arc::ptr_eq(&old.chain, new))?;
             Some((old.id(), LostForwards::between(&old.chain, new)?))
         });
         Lost {
-            backends: backends.filter(|it| chains.contains_key(&it.tenant)).copied().collect(),
+            has_backends: backends.any(|it| chains.contains_key(&it.tenant))
+                || self.with_several_ports().ne(later.with_several_ports()),
+            states: [self.clone(), later.clone()],
             forwards: forwards.collect(),
         }
     }
@@ -113,19 +134,13 @@ impl Serving {
 
 /// Returns the backends of a service that keep their connections. UDP flows move by themselves.
 fn serving(tenant: TenantId, service: &ServiceConfig, verdicts: &Verdicts) -> Vec<Backend> {
-    let end = |it: SocketAddr| Endpoint::new(it.ip(), it.port());
     let is_tcp = service.protocol.number() == tcp::PROTOCOL;
     let kept = verdicts.keeping_connections(service).filter(|_| is_tcp);
-    let with_sources = |endpoint| {
+    let with_sources = |id| {
         let sources = service.source_nat.iter().copied().map(Some).chain([None]);
-        sources.map(move |source| Backend {
-            tenant,
-            service: end(service.address),
-            endpoint,
-            source,
-        })
+        sources.map(move |source| Backend { tenant, id, source })
     };
-    kept.map(|it| end(it.endpoint)).flat_map(with_sources).collect()
+    kept.map(|it| BackendId::new(service, it)).flat_map(with_sources).collect()
 }
 
 /// Never ends.

@@ -1,21 +1,17 @@
 //! Sends the HTTP request of a probe, and judges the response. It follows no redirection.
 
-use super::probe::{ANSWER_BYTES_MAX, Answer, Stream, bytes_of};
+use super::probe::{Answer, bytes_of};
 use crate::config::chain::CheckConfig;
+use crate::service::features::sockets::{Stream, exchange_http};
 use crate::service::messages::backends::{Finding, ProbeFailure};
 use core::net::SocketAddr;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, HOST, USER_AGENT};
 use hyper::{HeaderMap, Method, Request, Response};
-use hyper_util::rt::TokioIo;
-
-/// Most header lines of a response.
-const HEADERS_MAX: usize = 1024;
 
 pub(super) async fn ask(
-    stream: impl Stream,
+    stream: Box<dyn Stream>,
     to: SocketAddr,
     check: &CheckConfig,
     body: &mut Answer,
@@ -24,24 +20,7 @@ pub(super) async fn ask(
         true => ProbeFailure::WrongAnswer,
         false => ProbeFailure::Closed,
     };
-    let mut client = http1::Builder::new();
-    client.max_buf_size(ANSWER_BYTES_MAX).title_case_headers(true).max_headers(HEADERS_MAX);
-    // Clients must accept these (RFC 7230 section 3.2.4).
-    client.allow_obsolete_multiline_headers_in_responses(true);
-    client.allow_spaces_after_header_name_in_responses(true);
-    let (mut sender, connection) = client.handshake(TokioIo::new(stream)).await.map_err(failure)?;
-    // A connection that ends passes its response or its error to the request.
-    let driven = async {
-        let _ = connection.await;
-        core::future::pending().await
-    };
-    let judged = async {
-        judge(sender.send_request(request(to, check)).await.map_err(failure)?, check, body).await
-    };
-    tokio::select! {
-        finding = judged => finding,
-        never = driven => never,
-    }
+    exchange_http(stream, request(to, check), |it| judge(it, check, body)).await.map_err(failure)?
 }
 
 fn request(to: SocketAddr, check: &CheckConfig) -> Request<Full<Bytes>> {

@@ -5,14 +5,15 @@
 //! off from the cluster gets no answers, and cannot write.
 #![expect(clippy::disallowed_methods, reason = "the edge: waits before it asks again")]
 
-use super::prober::{checks, probers};
-use super::{AllFindings, Balancer, DEFAULT, Question, Target, ask};
+use super::prober::checks;
+use super::{AllFindings, Balancer, Question, Target, ask};
 use crate::functions::balancer::findings::majority;
+use crate::service::features::sockets::probers;
 use crate::service::messages::backends::{BackendId, Finding, Verdicts};
 use crate::service::messages::detours::encode;
 use crate::service::messages::live::LiveAnswer;
 use crate::service::state::node_state::NodeState;
-use crate::service::state::served::Served;
+use crate::service::state::served::{DEFAULT, Served};
 use core::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;

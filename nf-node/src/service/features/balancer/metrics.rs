@@ -14,6 +14,8 @@ families! {
     ProbesFailing: Gauge "nearstate_backend_probes_failing" ["service", "backend", "reason"],
     /// Open connections of a backend, in the shards that this node owns.
     BackendConnections: Gauge "nearstate_backend_connections" ["service", "backend"],
+    /// Most open connections of a backend in the whole cluster, if it has a limit.
+    BackendLimit: Gauge "nearstate_backend_max_connections" ["service", "backend"],
     /// Weight of a backend. With 0 it drains.
     BackendWeight: Gauge "nearstate_backend_weight" ["service", "backend"],
     /// Whether all backends of a service that have a weight are down.
@@ -22,13 +24,13 @@ families! {
     TenantBackendUp: Gauge "nearstate_tenant_backend_up" ["tenant", "service", "backend"],
     /// Whether all backends of a further tenant's service that have a weight are down.
     TenantServiceDown: Gauge "nearstate_tenant_service_down" ["tenant", "service"],
-    /// Packets of tenants' health checks that a full queue or the limit of a tenant has dropped.
+    /// Packets of tenants' probes and feeds that a full queue or the limit of a tenant has dropped.
     ProbePacketsLost: Counter "nearstate_probe_packets_lost_total" [],
 }
 
 fn add_further_tenants(scrape: &mut Scrape, balancer: &Balancer, state: &NodeState) {
-    let Some(relay) = balancer.relay.get() else { return };
-    scrape.add(Family::ProbePacketsLost, &[], relay.lost());
+    let Some(lost) = balancer.sockets.lost() else { return };
+    scrape.add(Family::ProbePacketsLost, &[], lost);
     let records = state.cluster.view.records();
     for tenant in state.served().all().skip(1).filter(|it| it.has_checks()) {
         let verdicts = Verdicts::of_tenant(&records, tenant.mark());
@@ -52,7 +54,7 @@ pub(super) async fn add_to(scrape: &mut Scrape, balancer: &Balancer, state: &Nod
     if services.is_empty() {
         return;
     }
-    let connections = census::own(balancer, state, tenant.id(), &[]).await.connections;
+    let connections = census::own(&balancer.counts, state, tenant.id(), &[]).await.connections;
     let verdicts = Verdicts::read(&state.cluster.view.records());
     let findings = balancer.findings_of(tenant.mark());
     for service in services {
@@ -65,6 +67,9 @@ pub(super) async fn add_to(scrape: &mut Scrape, balancer: &Balancer, state: &Nod
             let labels: [&dyn Display; 2] = [&name, &backend.endpoint];
             scrape.add(Family::BackendWeight, &labels, backend.weight.into());
             scrape.add(Family::BackendConnections, &labels, connections.of(id).into());
+            if let Some(most) = backend.max_connections {
+                scrape.add(Family::BackendLimit, &labels, most.into());
+            }
             if service.check.is_some() {
                 let is_up = verdicts.is_up(service, backend);
                 scrape.add(Family::BackendUp, &labels, is_up.into());

@@ -1,8 +1,7 @@
 //! Checks the health of the load balancer's backends, and counts their connections.
 //!
 //! Three nodes probe ([`prober`]), and write the verdict of their majority to the records
-//! ([`jury`]). Each node gives the verdicts to its chains ([`avoidance`]). The probes of `default`
-//! leave by the host, and those of further tenants by their own routers ([`relay`]).
+//! ([`jury`]). Each node gives the verdicts to its chains ([`avoidance`]).
 
 mod avoidance;
 mod census;
@@ -12,13 +11,14 @@ mod jury;
 mod metrics;
 mod probe;
 mod prober;
-mod relay;
-mod router_sockets;
+mod questions;
+mod stale_units;
 #[cfg(test)]
 mod tests;
 mod tls;
 
-use crate::service::messages::backends::{BackendId, Finding, Findings};
+use super::sockets::Sockets;
+use crate::service::messages::backends::{Finding, Findings};
 use crate::service::messages::detours::encode;
 use crate::service::messages::envelope::names_of;
 use crate::service::messages::live::LiveAnswer;
@@ -28,64 +28,27 @@ use crate::service::state::feature::{Answering, Asked, Feature, StatusCounts};
 use crate::service::state::node_state::NodeState;
 use crate::service::state::served::ServedTenant;
 use avoidance::Avoidance;
-use census::KeptCounts;
-use core::time::Duration;
+pub(super) use census::Counts;
 use futures::future::BoxFuture;
+use nearstate_store::TenantId;
 use nearstate_store::host::world;
-use nearstate_store::{NodeId, TenantId};
-use relay::{Relay, Relayed};
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
-use tokio::sync::{Mutex, watch};
-
-/// The id that stands for the tenant `default`.
-const DEFAULT: TenantId = TenantId(0);
-
-/// A backend of a tenant. Others may have one with the same addresses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-struct Target {
-    /// See [`ServedTenant::mark`].
-    tenant: u16,
-    backend: BackendId,
-}
-
-impl Target {
-    const fn tenant(self) -> TenantId {
-        TenantId(self.tenant)
-    }
-}
-
-type AllFindings = BTreeMap<Target, Finding>;
-
-/// Clients write the first two as a `LiveQuestion`. Members ask the others from level 3 on.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-enum Question {
-    BackendFindings {},
-    BackendCensus {
-        /// The ids of further tenants, so that a round takes one message for all.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        further: Vec<u16>,
-    },
-    /// The answer is a list with the finding on each.
-    FindingsOn(Vec<Target>),
-    /// Brings a prober the answers that have arrived at another node.
-    ProbeAnswers(Vec<Relayed>),
-}
+use questions::{AllFindings, Question, Target, ask};
+use tokio::sync::watch;
 
 #[derive(Default)]
 pub(super) struct Balancer {
     /// What this node's probes have found.
     findings: watch::Sender<AllFindings>,
     avoidance: Avoidance,
-    /// Set by the first further tenant with a check.
-    relay: OnceLock<Arc<Relay>>,
-    /// The last counts of this node. They are locked while the next ones are taken.
-    counts: Arc<Mutex<KeptCounts>>,
+    sockets: Sockets,
+    counts: Counts,
 }
 
 impl Balancer {
+    pub(super) fn new(sockets: Sockets, counts: Counts) -> Self {
+        Self { sockets, counts, ..Self::default() }
+    }
+
     fn findings_of(&self, tenant: TenantId) -> Findings {
         let all = self.findings.borrow();
         let own = all.iter().filter(|(target, _)| target.tenant() == tenant);
@@ -111,7 +74,7 @@ impl Feature for Balancer {
         Box::pin(self.avoidance.follow(node))
     }
 
-    /// The tasks only wait unless a service has a check or least connections.
+    /// The tasks only wait unless a service has a check, a limit or least connections.
     fn run<'a>(&'a self, node: &'a NodeState) -> BoxFuture<'a, ()> {
         Box::pin(async {
             // Probes need threads and sockets, so a simulation writes the verdicts itself.
@@ -120,7 +83,8 @@ impl Feature for Balancer {
                     prober::run(self, node).await;
                 }
             };
-            tokio::join!(biased; probe, jury::run(self, node), census::feed_pipes(self, node));
+            let counts = census::feed_pipes(&self.counts, node);
+            tokio::join!(biased; probe, jury::run(self, node), counts, stale_units::run(node));
         })
     }
 
@@ -134,18 +98,12 @@ impl Feature for Balancer {
                 Question::BackendFindings {} => {
                     LiveAnswer::BackendFindings(self.findings_of(asked.tenant.mark()))
                 }
-                Question::FindingsOn(_) | Question::ProbeAnswers(_)
-                    if asked.caller.node().is_none() =>
-                {
+                Question::FindingsOn(_) if asked.caller.node().is_none() => {
                     return Err(Refusal::for_good("only members take part in health checks"));
                 }
                 Question::FindingsOn(targets) => return Ok(encode(&self.findings_on(&targets))),
-                Question::ProbeAnswers(answers) => {
-                    self.relay.get().into_iter().for_each(|relay| relay.on_relayed(&answers));
-                    return Ok(encode(&()));
-                }
                 Question::BackendCensus { further } => LiveAnswer::BackendCensus(
-                    census::own(self, node, asked.tenant.id(), &further).await,
+                    census::own(&self.counts, node, asked.tenant.id(), &further).await,
                 ),
             };
             Ok(answer.encode())
@@ -163,14 +121,4 @@ impl Feature for Balancer {
     fn metrics<'a>(&'a self, node: &'a NodeState, scrape: &'a mut Scrape) -> BoxFuture<'a, ()> {
         Box::pin(metrics::add_to(scrape, self, node))
     }
-}
-
-/// Returns the answer of another member, if it comes in time.
-async fn ask(
-    state: &NodeState,
-    node: NodeId,
-    question: Question,
-    timeout: Duration,
-) -> Option<LiveAnswer> {
-    LiveAnswer::decode(&state.cluster.call(node, encode(&question), timeout).await?)
 }

@@ -4,29 +4,23 @@
 //! serves `default`, and one all further tenants.
 #![expect(clippy::disallowed_methods, reason = "the edge: a thread, its tasks and their timers")]
 
-use super::probe::{Network, probe};
-use super::relay::Relay;
-use super::router_sockets::RouterSockets;
+use super::probe::probe;
 use super::{AllFindings, Balancer, Target};
 use crate::config::chain::CheckConfig;
 use crate::functions::balancer::findings::Streak;
+use crate::service::features::sockets::{Network, Networks, probers};
 use crate::service::messages::backends::{BackendId, ProbeFailure};
-use crate::service::state::cluster::Cluster;
 use crate::service::state::node_state::NodeState;
-use crate::service::state::served::{Served, ServedPage, ServedTenant};
+use crate::service::state::served::ServedTenant;
 use core::net::SocketAddr;
 use core::time::Duration;
-use nearstate_store::NodeId;
 use nearstate_store::host::world;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-/// Nodes that probe. Two of three are a majority while one is dead or cut off.
-pub(super) const PROBERS: usize = 3;
 /// Most sockets of the host for probes. Further probes wait, so that the store keeps its own.
 const SOCKETS_MAX: usize = 256;
 /// The delay of a timer from which the thread counts as busy.
@@ -57,54 +51,15 @@ pub(super) fn checks(tenant: &ServedTenant) -> impl Iterator<Item = (Target, Che
     })
 }
 
-fn orders_of_default(served: &Served) -> Orders {
-    let order = |check| Order { check, network: Network::Host };
-    checks(&served.default).map(|(target, check)| (target, order(check))).collect()
-}
-
-/// Returns the orders of the prober with this rank for a further tenant.
-fn orders_of(page: &ServedPage, relay: &Arc<Relay>, rank: usize) -> Orders {
+fn orders_of(tenant: &ServedTenant, networks: &Networks) -> Orders {
     let order = |(target, check): (Target, CheckConfig)| {
-        // The chain would get the answers to an address that the router shares with a NAT.
-        let source = page.routing.layout.socket_source(target.backend.backend.ip());
-        let source = source.filter(|own| !page.routing.addresses.external.contains(&(*own).into()));
-        let sockets = RouterSockets { relay: relay.clone(), tenant: target.tenant(), source, rank };
-        (target, Order { check, network: Network::Router(sockets) })
+        (target, Order { check, network: networks.to(target.backend.backend.ip()) })
     };
-    checks(&page.served).map(order).collect()
-}
-
-/// Returns the members that probe: the oldest that are alive, from as many domains as possible.
-pub(super) fn probers(cluster: &Cluster) -> Vec<NodeId> {
-    let map = cluster.view.map();
-    let preferences = cluster.preferences();
-    let mut seen = BTreeMap::new();
-    let mut ranked = Vec::new();
-    for member in map.hosts() {
-        let older_in_domain = seen.entry(preferences.domains.get(&member.name)).or_insert(0);
-        ranked.push((*older_in_domain, member.id));
-        *older_in_domain += 1;
-    }
-    ranked.sort_unstable();
-    ranked.into_iter().map(|(_, node)| node).take(PROBERS).collect()
+    checks(tenant).map(order).collect()
 }
 
 /// Tells the threads what to probe, and starts each for its first check. Never ends.
 pub(super) async fn run(balancer: &Balancer, state: &NodeState) {
-    tokio::join!(give_orders(balancer, state), async {
-        let mut served = state.served.subscribe();
-        // The node's state has the sender, so this wait cannot fail.
-        let _ = served.wait_for(|all| all.all().skip(1).any(ServedTenant::has_checks)).await;
-        start_relay(balancer, state).forward(state).await;
-    });
-}
-
-/// All nodes need the relay, because any of them may get the answer to a probe.
-fn start_relay<'a>(balancer: &'a Balancer, state: &NodeState) -> &'a Arc<Relay> {
-    balancer.relay.get_or_init(|| Relay::start(state.routing()))
-}
-
-async fn give_orders(balancer: &Balancer, state: &NodeState) {
     let cluster = &state.cluster;
     let mut all = state.served.subscribe();
     let mut maps = cluster.view.follow();
@@ -120,9 +75,10 @@ async fn give_orders(balancer: &Balancer, state: &NodeState) {
         if core::mem::replace(&mut last_rank, rank) != rank || is_new {
             let mut wanted = [Orders::new(), Orders::new()];
             if let Some(rank) = rank {
-                wanted[0] = orders_of_default(&served);
+                wanted[0] = orders_of(&served.default, &Networks::Host);
                 for page in served.roster.tenants.values().filter(|it| it.served.has_checks()) {
-                    wanted[1].extend(orders_of(page, start_relay(balancer, state), rank));
+                    let networks = balancer.sockets.of_page(state, page, rank);
+                    wanted[1].extend(orders_of(&page.served, &networks));
                 }
             }
             threads.iter().zip(wanted).for_each(|(thread, wanted)| give(balancer, thread, wanted));

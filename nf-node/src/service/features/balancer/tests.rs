@@ -2,8 +2,9 @@
 #![expect(clippy::disallowed_methods, reason = "the tests open sockets")]
 
 use super::Target;
-use super::probe::{Network, probe};
+use super::probe::probe;
 use super::prober::{Order, follow_orders};
+use crate::service::features::sockets::Network;
 use crate::service::messages::backends::{BackendId, Finding, ProbeFailure::*};
 use core::net::SocketAddr;
 use rustls::pki_types::pem::PemObject;

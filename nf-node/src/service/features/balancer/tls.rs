@@ -1,7 +1,7 @@
 //! The TLS client of probes. A probe asks whether a backend lives and sends no secret, so the
 //! client accepts any certificate. Nothing else may use it.
 
-use super::probe::Stream;
+use crate::service::features::sockets::Stream;
 use crate::service::messages::backends::ProbeFailure;
 use core::net::SocketAddr;
 use rustls::AlertDescription::{HandshakeFailure, InsufficientSecurity};

@@ -31,11 +31,14 @@ use crate::packet::headers::tcp::Segment;
 use crate::packet::parsed::Transport;
 use crate::siphash::{HashKey, siphash};
 use crate::verdict::{DropReason, Verdict};
-use nearstate_placement::{FlowTuple, Side};
+use nearstate_placement::{EndRanges, FlowTuple, Side};
+use nearstate_store::splitmix::mix;
 use nearstate_store::{Address, Condition, Endpoint, Entry, Key, Time, Value};
 
 /// The lowest port that stands for a client. Each service has 64,512 of them.
 pub const PORT_MIN: u16 = 1024;
+/// Draws before a client is refused. Services may have all ports of their address.
+const DRAWS_MAX: usize = 256;
 
 /// How a packet is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +58,7 @@ enum Handling {
 pub struct Hairpin {
     /// Protocol and endpoint of each service, sorted.
     services: Vec<(u8, Endpoint)>,
+    ranges: EndRanges,
     /// Their addresses, sorted.
     addresses: Vec<Address>,
     hash_key: HashKey,
@@ -73,11 +77,16 @@ impl Hairpin {
         let mut addresses: Vec<Address> = services.iter().map(|(_, end)| end.address).collect();
         addresses.sort_unstable();
         addresses.dedup();
-        Self { services, addresses, hash_key, timeouts }
+        Self { services, ranges: EndRanges::default(), addresses, hash_key, timeouts }
+    }
+
+    /// Adds the further ports of the services.
+    pub(crate) fn with_ranges(self, ranges: EndRanges) -> Self {
+        Self { ranges, ..self }
     }
 
     fn is_service(&self, protocol: u8, end: &Endpoint) -> bool {
-        self.services.binary_search(&(protocol, *end)).is_ok()
+        self.services.binary_search(&(protocol, *end)).is_ok() || self.ranges.has(protocol, end)
     }
 
     /// Whether a service has this address. The range of all services' addresses is checked first,
@@ -122,19 +131,21 @@ impl Hairpin {
 
     /// Draws the source that replaces a client's address. The port depends on the time: if another
     /// client has the port, the packet is processed again, and then draws another one.
-    fn draw(&self, now: Time, protocol: u8, client: &Endpoint, service: &Endpoint) -> Endpoint {
+    fn draw(
+        &self,
+        now: Time,
+        protocol: u8,
+        client: &Endpoint,
+        service: &Endpoint,
+    ) -> Option<Endpoint> {
         let mut seed = [0; 44];
         seed[..8].copy_from_slice(&now.0.to_le_bytes());
         seed[8..26].copy_from_slice(&client.to_bytes());
         seed[26..].copy_from_slice(&service.to_bytes());
         let ports = u64::from(u16::MAX - PORT_MIN) + 1;
-        let drawn = (siphash(self.hash_key, &seed) % ports) as u16;
-        let mut source = Endpoint { port: PORT_MIN + drawn, ..*service };
-        // This ends, because there are fewer services than ports.
-        while self.is_service(protocol, &source) {
-            source.port = source.port.checked_add(1).unwrap_or(PORT_MIN);
-        }
-        source
+        let dice = core::iter::successors(Some(siphash(self.hash_key, &seed)), |it| Some(mix(*it)));
+        let source = |dice| Endpoint { port: PORT_MIN + (dice % ports) as u16, ..*service };
+        dice.take(DRAWS_MAX).map(source).find(|it| !self.is_service(protocol, it))
     }
 
     /// Requests the two entries for a client's first packet, and replaces the packet's source.
@@ -147,7 +158,9 @@ impl Hairpin {
             return Verdict::Drop(DropReason::TcpMidstream);
         }
         let FlowTuple { protocol, source: client, destination: service } = *packet.tuple();
-        let given = self.draw(now, protocol, &client, &service);
+        let Some(given) = self.draw(now, protocol, &client, &service) else {
+            return Verdict::Drop(DropReason::PortsExhausted);
+        };
         let out = state_key::hairpin_out(packet.tenant, protocol, client, service);
         let back = state_key::hairpin_in(packet.tenant, protocol, given, service);
         let phases = Phase::at_first(segment);

@@ -129,8 +129,8 @@ fn ports_are_drawn_anew_each_time_and_never_one_of_a_service() {
     let taken = (PORT_MIN..u16::MAX).filter(|port| port % 256 != 0);
     let taken = taken.map(|port| (17, Endpoint { port, ..service })).collect();
     let hairpin = Hairpin::new(taken, HashKey(1, 2), Timeouts::default());
-    let draw = |ns| hairpin.draw(Time(ns), 17, &end(CLIENT), &service).port;
-    let drawn: std::collections::BTreeSet<u16> = (0..500).map(draw).collect();
+    let draw = |ns| hairpin.draw(Time(ns), 17, &end(CLIENT), &service).map(|it| it.port);
+    let drawn: std::collections::BTreeSet<u16> = (0..500).filter_map(draw).collect();
     assert!(drawn.iter().all(|port| port % 256 == 0 || *port == u16::MAX), "{drawn:?}");
     assert!(drawn.len() > 150, "only {} of 253", drawn.len());
 }

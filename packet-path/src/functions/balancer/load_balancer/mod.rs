@@ -35,6 +35,7 @@
 
 pub(crate) mod entries;
 pub(crate) mod standing;
+mod table;
 #[cfg(test)]
 mod tests;
 
@@ -49,12 +50,12 @@ use crate::packet::parsed::Transport;
 use crate::siphash::{HashKey, siphash};
 use crate::verdict::{DropReason, Verdict};
 use entries::{Chosen, ClientFlow};
-use nearstate_placement::{FlowTuple, Side};
+use nearstate_placement::{EndRanges, FlowTuple, Side};
 use nearstate_store::key::VALUE_BYTES;
 use nearstate_store::mutant::{self, Mutant};
 use nearstate_store::{Address, Endpoint, Entry, Fill, Key, Time, Value, Write};
 use standing::Standing;
-use std::sync::Arc;
+pub(crate) use table::Table;
 use thiserror::Error;
 
 /// The largest number of services of one balancer.
@@ -220,26 +221,6 @@ impl Choice {
     }
 }
 
-/// A service with its Maglev table.
-#[derive(Clone, Debug)]
-pub(crate) struct Table {
-    protocol: u8,
-    address: Endpoint,
-    /// Sorted by endpoint.
-    pub(crate) backends: Vec<Share>,
-    /// In the same order. Copies of the balancer share them.
-    pub(crate) standings: Arc<[Standing]>,
-    pub(crate) maglev: Maglev,
-}
-
-impl Table {
-    /// Returns the place of a backend in the lists.
-    #[inline]
-    pub(crate) fn number_of(&self, backend: &Endpoint) -> Option<usize> {
-        self.backends.binary_search_by_key(backend, |share| share.endpoint).ok()
-    }
-}
-
 /// The load balancer.
 #[derive(Clone, Debug)]
 pub struct LoadBalancer {
@@ -247,6 +228,9 @@ pub struct LoadBalancer {
     services: Vec<Table>,
     /// Protocol and endpoint of every backend, sorted.
     backends: Vec<(u8, Endpoint)>,
+    /// The endpoints of services with several ports, and those of their backends.
+    ranges: EndRanges,
+    backend_ranges: EndRanges,
     hash_key: HashKey,
     epoch: u64,
     timeouts: Timeouts,
@@ -301,6 +285,7 @@ impl LoadBalancer {
         let table = |(Service { protocol, address, backends }, maglev)| Table {
             protocol,
             address,
+            keeps_port: false,
             standings: backends.iter().map(|_| Standing::default()).collect(),
             backends,
             maglev,
@@ -308,6 +293,8 @@ impl LoadBalancer {
         Ok(Self {
             services: services.into_iter().zip(maglevs).map(table).collect(),
             backends,
+            ranges: EndRanges::default(),
+            backend_ranges: EndRanges::default(),
             hash_key: HashKey(balancing.seed, 0x6261_6c61_6e63_6572),
             epoch: balancing.epoch,
             timeouts: Timeouts::default(),
@@ -357,17 +344,6 @@ impl LoadBalancer {
         &self.timeouts
     }
 
-    pub(crate) fn service(&self, protocol: u8, address: &Endpoint) -> Option<&Table> {
-        let wanted = (protocol, *address);
-        let at =
-            self.services.binary_search_by_key(&wanted, |table| (table.protocol, table.address));
-        at.ok().map(|at| &self.services[at])
-    }
-
-    fn is_backend(&self, protocol: u8, endpoint: &Endpoint) -> bool {
-        self.backends.binary_search(&(protocol, *endpoint)).is_ok()
-    }
-
     /// Whether a choice is still valid.
     fn holds(&self, service: &Table, choice: Choice) -> bool {
         if choice.epoch != self.epoch && mutant::is(Mutant::Rehashes) {
@@ -378,8 +354,7 @@ impl LoadBalancer {
 
     /// Whether this node's configuration drains the backend.
     fn is_drained(&self, service: &Table, choice: Choice) -> bool {
-        let mut backends = service.backends.iter();
-        let share = backends.find(|share| share.endpoint == choice.to);
+        let share = service.number_of(&choice.to).map(|at| service.backends[at]);
         choice.epoch <= self.epoch && share.is_some_and(|share| share.weight == 0)
     }
 
@@ -430,7 +405,7 @@ impl LoadBalancer {
         let Some(number) = service.maglev.choose(self.hash_of(flow)) else {
             return Verdict::Drop(DropReason::NoBackend);
         };
-        let backend = service.backends[number].endpoint;
+        let backend = service.end_of(number, &flow.service);
         let chosen = Chosen { backend, segment, epoch: self.epoch, revision: 0 };
         decisions.balancing = Some(flow.open(chosen, state, &self.timeouts, changes));
         packet.tuple_mut().destination = backend;

@@ -8,11 +8,13 @@
 
 mod memo;
 mod retry;
+mod spill;
 
+use super::by_service::ByService;
 use super::choice::Candidates;
-use super::policy::{Policy, endpoint};
-use super::{affinity, settings};
-use crate::chain::Function;
+use super::limits::Accountant;
+use super::policy::Policy;
+use super::{affinity, balancer_in, settings};
 use crate::config::chain::BalancingMethod;
 use crate::extension::{Call, Halt, PacketFunction, SettingsError, Setup};
 use crate::functions::balancer::balanced_life::{self, Turn};
@@ -21,39 +23,43 @@ use crate::functions::balancer::load_balancer::{Choice, LoadBalancer, Phase, Tab
 use crate::packet::headers::tcp::Segment;
 use crate::packet::parsed::Transport;
 use crate::siphash::siphash;
+use crate::verdict::DropReason;
 use memo::Memo;
 use nearstate_placement::Side;
-use nearstate_store::{Condition, Endpoint, Entry, Write};
+use nearstate_store::{Condition, Entry, Write};
 use retry::Retry;
-use std::collections::BTreeMap;
 
 /// The stage around the load balancer.
 #[derive(Debug)]
 struct Selector {
-    /// The services that need more than a hash, by protocol and endpoint.
-    policies: BTreeMap<(u8, Endpoint), Policy>,
+    /// The services that need more than a hash.
+    policies: ByService<Policy>,
     memory_words: usize,
     has_retries: bool,
 }
 
 pub(super) fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
     let Some(section) = &setup.chain().load_balancer else { return Ok(()) };
-    settings::check(setup.chain())?;
-    let shared = section.shared_backends();
+    let sharing = section.sharing_backends();
+    settings::check(setup.chain(), &sharing)?;
+    let mut limited = ByService::new(setup);
     let has_retries = section.service.iter().any(|service| service.retries > 0);
-    let mut selector = Selector { policies: BTreeMap::new(), memory_words: 0, has_retries };
-    for service in &section.service {
-        let protocol = service.protocol.number();
-        let shares = service.backends.iter().any(|it| shared.contains(&(protocol, it.endpoint)));
+    let mut selector = Selector { policies: ByService::new(setup), memory_words: 0, has_retries };
+    for (number, service) in section.service.iter().enumerate() {
+        let shares = sharing.contains(&number);
         if let Some(policy) = Policy::of(service, shares, selector.memory_words, setup) {
             selector.memory_words = policy.picks.end;
-            selector.policies.insert((protocol, endpoint(service.address)), policy);
+            policy.limits.iter().for_each(|limits| limited.insert(service, limits.clone()));
+            selector.policies.insert(service, policy);
         }
     }
     if !selector.policies.is_empty() {
         setup.wrap_whole(selector);
     }
     affinity::build(setup);
+    if !limited.is_empty() {
+        setup.wrap("chain", Accountant(limited));
+    }
     Ok(())
 }
 
@@ -76,11 +82,8 @@ impl Selector {
         flow: ClientFlow,
         segment: Option<Segment>,
     ) -> Option<Request<'a>> {
-        let policy = self.policies.get(&(flow.protocol, flow.service))?;
-        let balancer = call.built_in().iter().find_map(|function| match function {
-            Function::LoadBalancer(balancer) => Some(balancer),
-            _ => None,
-        })?;
+        let policy = self.policies.get(flow.protocol, &flow.service)?;
+        let balancer = balancer_in(call.built_in())?;
         let table = balancer.service(flow.protocol, &flow.service)?;
         Some(Request { policy, balancer, table, flow, segment })
     }
@@ -130,8 +133,7 @@ impl Request<'_> {
             return Ok(true);
         }
         let Some(backend) = self.table.number_of(&choice.to) else {
-            // The balancer itself ends the connections of a removed backend.
-            return Ok(self.segment.is_some_and(|segment| segment != Segment::Syn));
+            return self.keeps_unknown_backend(call, choice);
         };
         let opens_another = self.segment == Some(Segment::Syn) && choice.phase != Phase::Opening;
         if opens_another && self.table.backends[backend].weight == 0 {
@@ -163,6 +165,21 @@ impl Request<'_> {
             Some(_) if keeps => Ok(true),
             Some(_) => Err(self.abort(call, entry)),
         }
+    }
+
+    /// Does the same for a backend that this chain lacks.
+    #[cold]
+    fn keeps_unknown_backend(&self, call: &mut Call<'_>, choice: Choice) -> Result<bool, Halt> {
+        let is_open = self.segment.is_some_and(|segment| segment != Segment::Syn);
+        // This node may not know the newest addresses of a name yet.
+        if self.policy.has_names
+            && self.segment.is_some()
+            && (is_open || self.backend_phase(call, choice)?.is_some_and(|it| it != Phase::Closed))
+        {
+            return Err(self.policy.backend_down.of_class(DropReason::TcpState).drop());
+        }
+        // The balancer itself ends the connections of a removed backend.
+        Ok(is_open)
     }
 
     /// Notes that the backend is up by this revision. Otherwise a node that has missed the verdict
@@ -198,7 +215,7 @@ impl Request<'_> {
         retry: Option<Retry>,
     ) -> Result<(), Halt> {
         let number = self.free_backend(call, retry)?;
-        let backend = self.table.backends[number].endpoint;
+        let backend = self.table.end_of(number, &self.flow.service);
         if old.is_some_and(|old| Choice::decode(&old.value).to == backend) {
             if self.segment == Some(Segment::Syn) {
                 // The next segment may get a reset, because the backend is down.
@@ -228,7 +245,7 @@ impl Request<'_> {
 
     /// Gives one datagram a backend. The flow has only an entry for the answers of each backend.
     fn send_datagram(&self, call: &mut Call<'_>) -> Result<(), Halt> {
-        let backend = self.table.backends[self.free_backend(call, None)?].endpoint;
+        let backend = self.table.end_of(self.free_backend(call, None)?, &self.flow.service);
         let key = self.flow.reply_key(backend);
         let found = call.read(call.slot(), &key)?;
         if found.is_none_or(|entry| Choice::decode(&entry.value).to != self.flow.service) {
@@ -258,7 +275,13 @@ impl Request<'_> {
             Some(retry) => all.after(retry.failed),
             None => self.by_method(call, all, hash),
         });
-        let first = first.ok_or(self.policy.service_down.reject())?;
+        let mut first = first.ok_or(self.policy.service_down.reject())?;
+        if let Some(limits) = &self.policy.limits {
+            let is_bound = remembered.is_some() || self.policy.method.keeps_clients();
+            let found = self.with_room(call, limits, first, (!is_bound).then_some(all))?;
+            // Without room elsewhere, a repeated SYN tries its own backend again.
+            first = found.or(retry.map(|it| it.failed)).ok_or(limits.full.drop())?;
+        }
         if self.claims(call, first)? {
             return Ok(first);
         }
@@ -273,7 +296,8 @@ impl Request<'_> {
         if !self.policy.has_affinity {
             return Ok(None);
         }
-        Ok(affinity::backend_of(call, self.flow)?.and_then(|it| self.table.number_of(&it)))
+        let flow = ClientFlow { service: self.table.address, ..self.flow };
+        Ok(affinity::backend_of(call, flow)?.and_then(|it| self.table.number_of(&it)))
     }
 
     fn hash(&self) -> u64 {
@@ -310,7 +334,7 @@ impl Request<'_> {
         if !self.policy.shares_backends {
             return Ok(true);
         }
-        let reply_key = self.flow.reply_key(self.table.backends[backend].endpoint);
+        let reply_key = self.flow.reply_key(self.table.end_of(backend, &self.flow.service));
         let Some(reply) = call.peek(call.slot(), &reply_key)? else { return Ok(true) };
         let rival = ClientFlow { service: Choice::decode(&reply.value).to, ..self.flow };
         if rival.service == self.flow.service {

@@ -20,6 +20,7 @@ use crate::extension::{
 };
 use crate::functions::balancer::BACKEND_TAKEN;
 use crate::functions::balancer::balanced_life::{Place, Turn, has_ended_handshake, is_aborted};
+use crate::functions::balancer::by_service::ByService;
 use crate::functions::balancer::load_balancer::entries::ClientFlow;
 use crate::functions::balancer::load_balancer::{Choice, Phase, segment};
 use crate::nf::decisions::BalancerStep;
@@ -32,7 +33,6 @@ use aliases::OF_ALIAS;
 use entries::partner;
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Address, Condition, Endpoint, Entry, Key, Write};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -55,21 +55,19 @@ fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
         return Ok(());
     }
     let in_use = settings::addresses_in_use(setup);
-    let shared = section.shared_backends();
-    let mut services = BTreeMap::new();
+    let sharing = section.sharing_backends();
+    let mut services = ByService::new(setup);
     let numbered = section.service.iter().enumerate();
     for (number, service) in numbered.filter(|(_, it)| !it.source_nat.is_empty()) {
         let addresses = settings::addresses(service, setup.chain(), &in_use, setup.built().slots())
             .map_err(|why| SettingsError::new(format!("service.{number}.source_nat"), why))?;
-        let protocol = service.protocol.number();
         let label = format!("{} {}", service.protocol.name(), service.address);
         let given = setup.counter(&GIVEN, &label);
         let exhausted =
             setup.labelled_reason(&EXHAUSTED, &label).of_class(DropReason::PortsExhausted);
-        let end = Endpoint::new(service.address.ip(), service.address.port());
-        let shares = service.backends.iter().any(|it| shared.contains(&(protocol, it.endpoint)));
+        let shares = sharing.contains(&number);
         let taken = shares.then(|| setup.earlier_reason(&BACKEND_TAKEN, &label)).flatten();
-        services.insert((protocol, end), Sources { addresses, given, exhausted, taken });
+        services.insert(service, Sources { addresses, given, exhausted, taken });
     }
     let timeouts = setup.chain().timeouts;
     let level = setup.built().level();
@@ -90,8 +88,7 @@ struct Sources {
 
 #[derive(Debug)]
 struct SourceNat {
-    /// By protocol and endpoint.
-    services: BTreeMap<(u8, Endpoint), Sources>,
+    services: ByService<Sources>,
     seed: u64,
     timeouts: Timeouts,
     level: Arc<AtomicU32>,
@@ -107,7 +104,7 @@ impl PacketFunction for SourceNat {
             Side::Inside if is_own(destination) => self.answer(call),
             Side::Inside => call.inner(),
             Side::Outside if is_own(destination) => Err(without_flow(call)),
-            Side::Outside => match self.services.get(&(protocol, destination)) {
+            Side::Outside => match self.services.get(protocol, &destination) {
                 Some(sources) => self.serve(call, sources),
                 None => call.inner(),
             },

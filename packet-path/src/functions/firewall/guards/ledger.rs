@@ -21,6 +21,7 @@ use crate::config::chain::FirewallConfig;
 use crate::config::guards::LimitConfig;
 use crate::extension::State;
 use crate::functions::firewall::{Flow, FlowState};
+use crate::functions::unit_count::{self, provide};
 use crate::nf::Changes;
 use crate::nf::state_key::{self, KeyKind};
 use crate::siphash::{HashKey, siphash};
@@ -33,17 +34,13 @@ use nearstate_store::{
 /// Most bytes of a limit's name. Entries contain it.
 pub(super) const NAME_BYTES_MAX: usize = 24;
 const NAME_WORD: usize = 5;
-/// The owner looks so often whether a count is zero, and can go.
-const COUNT_TTL_S: u32 = 15;
-/// The bound in every count's bucket. See [`LimitUnit::take`].
-const COUNT_BOUND: u32 = u32::MAX;
 
 pub(super) const COUNT: State =
     State::new(72, "limit-count", "The number of connections of an address under a limit.")
         .lifetime("until it is zero")
         .named_by(|key| format!("the count of a limit for {}", prefix_words(key)))
         .described_by(describe_count)
-        .ended_by(end_count);
+        .ended_by(unit_count::end);
 pub(super) const UNIT: State = State::new(73, "limit-unit", "One connection in such a number.")
     .lifetime("until its connection closes, expires or is ended")
     .named_by(name_unit)
@@ -151,12 +148,6 @@ impl Account {
     }
 }
 
-/// Requests that a bucket is created, or requires that it still exists.
-fn provide(key: Key, create: Option<Write>, changes: &mut Changes) {
-    changes.conditions.push(create.map_or(Condition::Present(key), |_| Condition::Absent(key)));
-    changes.writes.extend(create);
-}
-
 /// The place of one connection under a limit of the firewall.
 #[derive(Clone, Copy, Debug)]
 pub struct LimitUnit {
@@ -241,20 +232,15 @@ impl LimitUnit {
     /// Requests the unit, if its account has fewer than `most`. `exists` is whether the count does.
     pub(super) fn take(&self, most: u32, exists: bool, changes: &mut Changes) {
         let count = self.account.count_key();
-        let empty = Bucket::new(COUNT_BOUND.into(), 0).encode();
+        let empty = unit_count::empty();
         provide(
             count,
-            (!exists).then(|| self.account.limit.put(count, empty, COUNT_TTL_S)),
+            (!exists).then(|| self.account.limit.put(count, empty, unit_count::TTL_S)),
             changes,
         );
         changes.conditions.push(Condition::Absent(self.key()));
-        // The transaction brings its own bound, so a new limit needs no change of a busy entry.
-        let excess = i64::from(COUNT_BOUND - most);
-        changes.writes.extend([
-            Bucket::add(count, excess + 1),
-            Bucket::add(count, -excess),
-            self.put(),
-        ]);
+        changes.writes.extend(unit_count::add_one(count, most));
+        changes.writes.push(self.put());
     }
 
     /// Requests that the stored unit gets this one's lifetime.
@@ -278,15 +264,6 @@ fn end_unit(key: &Key, entry: &Entry, ending: &mut Ending) {
     let Some(unit) = LimitUnit::decode(key, &entry.value) else { return };
     ending.partners.extend(unit.is_beside_flow.then(|| unit.flow_key()));
     ending.writes.extend(unit.removal());
-}
-
-fn end_count(key: &Key, entry: &Entry, ending: &mut Ending) {
-    ending.writes.push(match Bucket::decode(&entry.value).level {
-        0 => Write::Delete(*key),
-        _ => {
-            Write::Put { key: *key, value: entry.value, fill: Fill::default(), ttl_s: COUNT_TTL_S }
-        }
-    });
 }
 
 fn limit_words(value: Option<&Value>) -> String {

@@ -27,6 +27,8 @@ pub(super) struct Edit {
     pub(super) change: Change,
     /// The number of the service.
     pub(super) service: usize,
+    /// The port that the client has called.
+    pub(super) port: u16,
     pub(super) client: Endpoint,
     /// The sequence number of the header.
     pub(super) start: u32,
@@ -36,7 +38,12 @@ impl Edit {
     pub(super) fn encode(self) -> Note {
         let [high, low] = self.client.address.words();
         let numbers = u64::from(self.start) << 32 | u64::from(self.client.port) << 16;
-        [high, low, numbers | self.change as u64, self.service as u64]
+        [
+            high,
+            low,
+            numbers | self.change as u64,
+            (self.service as u64) << 16 | u64::from(self.port),
+        ]
     }
 
     pub(super) fn decode(&[high, low, numbers, service]: &Note) -> Self {
@@ -44,7 +51,8 @@ impl Edit {
         let address = Address::from_words([high, low]);
         Self {
             change: [LowerSyn, RaiseAcknowledgement, Prepend, Replace][numbers as usize % 4],
-            service: service as usize,
+            service: (service >> 16) as usize,
+            port: service as u16,
             client: Endpoint { address, port: (numbers >> 16) as u16 },
             start: (numbers >> 32) as u32,
         }

@@ -21,11 +21,12 @@ use super::entries::partner;
 use crate::extension::{Call, Counter, Halt, Note, PacketFunction, Reason, Setup, Term};
 use crate::frame::Frame;
 use crate::functions::balancer::balanced_life::{is_new, revise};
+use crate::functions::balancer::by_service::ByService;
 use crate::functions::balancer::load_balancer::Choice;
 use crate::functions::balancer::policy::endpoint;
 use crate::nf::Changes;
 use crate::nf::timeouts::Timeouts;
-use crate::packet::headers::tcp::{self, Segment, TcpSegment, flags};
+use crate::packet::headers::tcp::{Segment, TcpSegment, flags};
 use crate::packet::proxy_header::ProxyVersion;
 use crate::packet::{Parsed, Transport};
 use crate::verdict::DropReason;
@@ -46,9 +47,11 @@ pub(super) const MISSING: Term = Term::new(
 
 pub(super) fn build(setup: &mut Setup<'_>) {
     let mut services = Vec::new();
+    let mut numbers = ByService::new(setup);
     for service in setup.chain().services() {
         let Some(version) = service.proxy_protocol else { continue };
         let label = format!("tcp {}", service.address);
+        numbers.insert(service, services.len());
         services.push(Service {
             address: endpoint(service.address),
             version,
@@ -56,10 +59,9 @@ pub(super) fn build(setup: &mut Setup<'_>) {
             missing: setup.labelled_reason(&MISSING, &label).of_class(DropReason::TcpState),
         });
     }
-    services.sort_by_key(|service| service.address);
     if !services.is_empty() {
         let timeouts = setup.chain().timeouts;
-        setup.wrap_all(Proxy { services, timeouts });
+        setup.wrap_all(Proxy { services, numbers, timeouts });
     }
 }
 
@@ -74,8 +76,8 @@ struct Service {
 /// The stage around source NAT.
 #[derive(Debug)]
 struct Proxy {
-    /// Sorted by address.
     services: Vec<Service>,
+    numbers: ByService<usize>,
     timeouts: Timeouts,
 }
 
@@ -88,10 +90,9 @@ impl PacketFunction for Proxy {
             Side::Inside => [call.tuple().reversed(), arrived.reversed()],
         };
         let FlowTuple { protocol, source: client, destination } = of_client;
-        let found = self.services.binary_search_by_key(&destination, |it| it.address);
-        let Some(number) = found.ok().filter(|_| protocol == tcp::PROTOCOL) else { return Ok(()) };
+        let Some(&number) = self.numbers.get(protocol, &destination) else { return Ok(()) };
         let key = GAP.key(call.tenant(), protocol, of_source.source, of_source.destination);
-        let passing = Passing { proxy: self, number, client, key };
+        let passing = Passing { proxy: self, number, client, called: destination, key };
         let Some(tcp) = call.tcp() else { return passing.on_error(call) };
         match (call.side(), Segment::of(tcp.flags())) {
             (Side::Outside, Segment::Syn) => passing.edit_whole(call, Change::LowerSyn, 0),
@@ -110,7 +111,11 @@ impl PacketFunction for Proxy {
     fn edit(&self, note: &Note, frame: &mut Frame, parsed: &Parsed) {
         let edit = Edit::decode(note);
         if let Some(Service { address, version, .. }) = self.services.get(edit.service) {
-            edit.apply(&version.header(edit.client, *address), frame, parsed);
+            edit.apply(
+                &version.header(edit.client, Endpoint { port: edit.port, ..*address }),
+                frame,
+                parsed,
+            );
         }
     }
 }
@@ -121,6 +126,7 @@ struct Passing<'a> {
     /// The number of its service.
     number: usize,
     client: Endpoint,
+    called: Endpoint,
     /// That of its connection's gap.
     key: Key,
 }
@@ -131,7 +137,7 @@ impl Passing<'_> {
     }
 
     fn header_bytes(&self) -> usize {
-        self.service().version.header(self.client, self.service().address).len()
+        self.service().version.header(self.client, self.called).len()
     }
 
     /// Requests an edit. One cannot reach the payload of a long frame.
@@ -139,7 +145,16 @@ impl Passing<'_> {
         if !call.is_whole() {
             return Err(self.service().missing.drop());
         }
-        call.edit(Edit { change, service: self.number, client: self.client, start }.encode())
+        call.edit(
+            Edit {
+                change,
+                service: self.number,
+                port: self.called.port,
+                client: self.client,
+                start,
+            }
+            .encode(),
+        )
     }
 
     /// Gives an ICMP error about a SYN the client's own number. The client ignores other ones.

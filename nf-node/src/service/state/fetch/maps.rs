@@ -4,7 +4,7 @@
 //! A node that was declared dead is no peer of any member, but it must learn just that. So if no
 //! peer answers, this module asks a member as a client would. The edge: pauses between retries.
 
-use super::system_view::SystemView;
+use crate::service::state::system_view::SystemView;
 use nearstate_placement::Map;
 use nearstate_placement::messages::api::{Request, Response};
 use nearstate_store::server::client::{Client, Wanted};

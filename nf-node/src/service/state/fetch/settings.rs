@@ -3,7 +3,7 @@
 //! The system shard's log reaches only its replicas, and those may be cut off, so every node asks.
 //! The edge: pauses between retries.
 
-use super::system_view::SystemView;
+use crate::service::state::system_view::SystemView;
 use nearstate_placement::messages::questions::Answer;
 use nearstate_placement::messages::records::{RecordAnswer, RecordQuestion};
 use nearstate_store::server::driver::Store;

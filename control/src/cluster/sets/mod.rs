@@ -1,11 +1,18 @@
 //! Lists the named sets of addresses and ports, and their elements.
 
+pub(crate) mod timed;
+
 use super::files::ChainInForce;
 use super::settings::SettingsError;
 use crate::blocking::blocking;
 use crate::client::ClusterClient;
 use nearstate_nf_node::config::chain::{SetConfig, SetContent};
+use nearstate_nf_node::config::feeds::{self, FeedId, download};
+use nearstate_placement::messages::pages::PageCopy;
+use nearstate_placement::system::pages::Pages;
 use nearstate_placement::system::settings::Settings;
+use nearstate_store::TenantId;
+use nearstate_text::{grouped, span};
 use serde::Serialize;
 use std::sync::{Arc, Mutex, PoisonError};
 use utoipa::ToSchema;
@@ -32,6 +39,54 @@ pub struct SetSummary {
     pub size: usize,
     /// The path from which its file was read.
     pub file: Option<String>,
+    /// What changes in it without a version of the settings.
+    #[serde(flatten)]
+    pub feeds: SetFeeds,
+}
+
+/// The download and the timed elements of a set.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct SetFeeds {
+    /// The URL that it follows, without its query.
+    pub url: Option<String>,
+    /// When a download has last brought another list, in seconds since 1970.
+    pub changed_s: Option<u64>,
+    /// Why the last download has failed.
+    pub problem: Option<String>,
+    /// The default time of its timed elements, if it may have any.
+    pub timeout_s: Option<u32>,
+    /// The number of those elements.
+    pub timed: usize,
+}
+
+impl SetFeeds {
+    fn of(set: &SetConfig, pages: &Pages, tenant: TenantId) -> Self {
+        let of_url = set.url.as_ref().map(|_| FeedId::of_download(tenant, set));
+        let timeout_s = Some(set.timeout_s).filter(|it| *it > 0);
+        Self {
+            url: set.url.as_ref().map(ToString::to_string),
+            changed_s: of_url.as_ref().and_then(|id| download::changed_s(id, pages)),
+            problem: of_url.and_then(|id| id.problem(pages)),
+            timeout_s,
+            timed: timeout_s
+                .map_or(0, |_| feeds::timed::count(&FeedId::of_timed(tenant, set), pages)),
+        }
+    }
+
+    /// Describes them, apart from the problem.
+    #[doc(hidden)]
+    pub fn words(&self, now_ms: u64) -> Vec<String> {
+        let of_url = self.url.iter().map(|url| match self.changed_s {
+            Some(at) => {
+                format!("{url}, changed {} ago", span((now_ms / 1000).saturating_sub(at) * 1000))
+            }
+            None => format!("{url}, not downloaded yet"),
+        });
+        let timed = grouped(self.timed as u64);
+        let timeout = self.timeout_s.map(|it| span(u64::from(it) * 1000));
+        of_url.chain(timeout.map(|it| format!("{timed} timed, by default for {it}"))).collect()
+    }
 }
 
 /// A set in force.
@@ -44,6 +99,9 @@ pub struct NamedSet {
     pub config: SetConfig,
     /// What it has.
     pub content: SetContent,
+    feeds: SetFeeds,
+    /// The pages from which it has them.
+    copy: Option<PageCopy>,
 }
 
 /// The set that a server has read last. Its further pages then need no parsing of the settings.
@@ -75,6 +133,7 @@ impl NamedSet {
             kind: self.content.kind().unwrap_or("empty"),
             size: self.content.elements().count(),
             file: self.config.file.as_ref().map(|file| file.path().to_owned()),
+            feeds: self.feeds.clone(),
         }
     }
 
@@ -124,15 +183,22 @@ impl ClusterClient {
         }
         let settings = self.kept_settings().await?;
         let last = || last.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(read) = &*last()
-            && Arc::ptr_eq(&read.settings, &settings)
-            && read.set.config.is_named(name)
+        let fits =
+            |it: &&ReadSet| Arc::ptr_eq(&it.settings, &settings) && it.set.config.is_named(name);
+        let known = last().as_ref().filter(fits).map(|read| read.set.clone());
+        if let Some(set) = known
+            && self.has_newest_feeds(&set).await?
         {
-            return Ok(read.set.clone());
+            return Ok(set);
         }
         let set = Arc::new(self.named_set(name).await?);
         *last() = Some(ReadSet { settings, set: set.clone() });
         Ok(set)
+    }
+
+    async fn has_newest_feeds(&self, set: &NamedSet) -> Result<bool, SettingsError> {
+        let Some(copy) = &set.copy else { return Ok(true) };
+        Ok(!copy.question().has_news(&self.pages(copy.clone()).await?))
     }
 
     async fn with_content(
@@ -146,7 +212,18 @@ impl ClusterClient {
         {
             file.supply(&[self.fetch_file(digest).await?]);
         }
-        let build = move || config.content().map(|content| NamedSet { version, config, content });
+        let mut feeds = SetFeeds::default();
+        let mut copy = None;
+        if config.has_feed() {
+            let tenant = self.mark();
+            let filled = self.filled(PageCopy::new(&feeds::prefix_of_set(tenant, &config))).await?;
+            config.feed(filled.pages(), tenant);
+            feeds = SetFeeds::of(&config, filled.pages(), tenant);
+            copy = Some(filled);
+        }
+        let build = move || {
+            config.content().map(|content| NamedSet { version, config, content, feeds, copy })
+        };
         blocking(build).await.map_err(SettingsError::Set)
     }
 }

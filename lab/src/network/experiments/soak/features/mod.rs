@@ -9,7 +9,9 @@
 //! | 10.1.0.10 to .15 | backends and other servers in the office |
 //! | 10.20.0.0/24 | the DMZ |
 //! | 203.0.113.0 to .11; .12 | NAT; NAT64 |
-//! | 203.0.113.16; .18; .24 to .26 | services; forwards; tenants |
+//! | 203.0.113.16; .18; .24 to .29 | services; forwards; tenants |
+
+pub(super) mod feeds;
 
 use super::clients::{Client, Output};
 use super::connections::{Connection, Pace};
@@ -81,6 +83,8 @@ pub(super) const FEATURES: &[Feature] = &[
     TENANTS,
     TENANT_CHECKS,
     SHORT_CONNECTIONS,
+    feeds::FEEDS,
+    feeds::POOL,
 ];
 
 const fn path(from: Host, source: &'static str, to: Host, destination: &'static str) -> Path {
@@ -574,11 +578,11 @@ mod tests {
     }
 
     #[test]
-    fn each_probe_is_allowed_at_first_and_four_follow_a_change() {
+    fn each_probe_is_allowed_at_first_and_six_follow_a_change() {
         let probes = || FEATURES.iter().flat_map(|feature| feature.probes);
         assert!(probes().all(|probe| !(probe.is_denied)(&Variant::default())));
         assert!(probes().all(|probe| (probe.is_denied)(&Variant::denying())));
         let changed = CHANGES.iter().fold(Variant::denying(), |it, change| it.after(change.name));
-        assert_eq!(probes().filter(|probe| !(probe.is_denied)(&changed)).count(), 4);
+        assert_eq!(probes().filter(|probe| !(probe.is_denied)(&changed)).count(), 6);
     }
 }

@@ -1,10 +1,9 @@
-//! Passes the packets of tenants' probes between the routers and the probers.
+//! Passes the packets of tenants' sockets between the routers and the probers.
 //!
 //! An answer may arrive at any node. Each prober has its own source ports, by its rank, so that
 //! node knows where to send it.
 
-use super::Question;
-use super::prober::{PROBERS, probers};
+use super::probers::{PROBERS, probers};
 use crate::packet::headers::ethernet;
 use crate::packet::{Parsed, parse};
 use crate::router::edge::SessionLanes;
@@ -40,6 +39,13 @@ const IDLE_WAIT: Duration = Duration::from_secs(1);
 /// An IP packet that a tenant's router has taken.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Relayed(u16, Vec<u8>);
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Question {
+    /// Brings a prober the answers that have arrived at another node.
+    ProbeAnswers(Vec<Relayed>),
+}
 
 /// What a socket gets.
 #[derive(Debug)]
@@ -87,7 +93,7 @@ struct Pipes {
 
 /// See the module documentation.
 #[derive(Debug)]
-pub(super) struct Relay {
+pub(crate) struct Relay {
     /// `None` if the node has no router, or its thread does not start.
     pipes: Option<Pipes>,
     sockets: Mutex<BTreeMap<SocketId, Sender<Arrived>>>,
@@ -113,7 +119,7 @@ impl Relay {
             let own = lanes.clone();
             let work = move || begins.recv().into_iter().for_each(|relay| receive(&relay, &own));
             let thread = std::thread::Builder::new().name("probe-relay".to_owned()).spawn(work);
-            let failure = "this node cannot check the backends of tenants";
+            let failure = "this node cannot contact the servers of tenants";
             thread.inspect_err(|error| tracing::error!(%error, "{failure}")).ok()?;
             Some(Pipes { lanes, first_bell: routing.first_bell() })
         });

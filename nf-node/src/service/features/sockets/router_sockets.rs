@@ -1,4 +1,4 @@
-//! TCP and UDP for probes, through the router of a tenant.
+//! TCP and UDP for probes and feeds, through the router of a tenant.
 #![expect(clippy::disallowed_methods, reason = "the edge: a task and timers for each connection")]
 
 use super::relay::{Arrived, Relay, SocketId, parse_ip, ports_of};
@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, split};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{sleep, timeout};
 
-/// Most bytes that wait in each direction of a connection. A probe reads less.
+/// Most bytes that wait in each direction of a connection.
 const BUFFER_BYTES: usize = 64 << 10;
 /// How long a closed connection waits for the server's FIN, before it sends a reset.
 const LINGER: Duration = Duration::from_millis(500);
@@ -28,7 +28,7 @@ static SEQUENCE_KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// The way of one prober to a backend of a tenant.
 #[derive(Clone, Debug)]
-pub(super) struct RouterSockets {
+pub(crate) struct RouterSockets {
     pub(super) relay: Arc<Relay>,
     pub(super) tenant: TenantId,
     /// The router's address towards the backend, if it has a usable one.
@@ -177,14 +177,9 @@ impl Connection {
     async fn copy(&mut self, stream: DuplexStream) -> Result<(), ProbeFailure> {
         let (mut from_probe, mut to_probe) = split(stream);
         let mut buffer = [0; 4096];
-        let mut received = 0;
         loop {
             let bytes = core::mem::take(self.tcp.received());
-            received += bytes.len();
-            if received > BUFFER_BYTES {
-                return Err(ProbeFailure::WrongAnswer);
-            }
-            // The stream has room, so this does not wait. The probe can read it after its end.
+            // A slow reader delays the acknowledgements. It can read on after the end.
             let _ = to_probe.write_all(&bytes).await;
             if self.tcp.has_ended() {
                 return Ok(());
