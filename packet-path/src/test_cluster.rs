@@ -112,7 +112,13 @@ impl TestCluster {
     /// Returns the message for invalid settings.
     #[inline]
     pub fn apply(&mut self, settings: &str) -> Result<(), String> {
-        let (config, chain) = chain_of(settings, self.chain.version() + 1)?;
+        self.apply_as(settings, self.chain.version() + 1)
+    }
+
+    /// Does the same with a chosen version. That of a feed's chain stays.
+    #[inline]
+    pub(crate) fn apply_as(&mut self, settings: &str, version: u64) -> Result<(), String> {
+        let (config, chain) = chain_of(settings, version)?;
         let keeps_decisions = keeps_decisions(&self.config, &config);
         (self.config, self.chain) = (config, chain);
         for pipe in &mut self.pipes {

@@ -47,14 +47,17 @@ impl ServiceLifetimes {
         let end = |address: SocketAddr| Endpoint::new(address.ip(), address.port());
         for service in config.services() {
             let protocol = service.protocol.number();
-            let table =
-                all.position(protocol, end(service.address)).filter(|_| service.ports.is_empty());
+            let table = all.position(protocol, end(service.address));
             for backend in &service.backends {
                 let known =
                     all.of_backends.entry((protocol, end(backend.endpoint))).or_insert(table);
                 *known = table.filter(|_| *known == table);
             }
         }
+        // The list names the backends of a service with several ports only by the first one.
+        let ranges =
+            config.load_balancer.as_ref().map(|it| it.backend_ranges()).unwrap_or_default();
+        all.of_backends.retain(|(protocol, backend), _| !ranges.has(*protocol, backend));
         Ok(Some(all))
     }
 

@@ -345,7 +345,8 @@ fn a_tenant_resolves_and_downloads_only_in_its_own_network() {
     let hosts = (0..1000).map(|it| format!("10.9.{}.{} many.test\n", it / 250, it % 250));
     let hosts = hosts.collect::<String>() + "10.0.0.2 list.test\n127.0.0.1 host.test\n";
     std::fs::write(directory.join("hosts"), hosts).unwrap();
-    let list = format!("HTTP/1.0 200 OK\r\n\r\n{}10.7.7.7\n", "# comment\n".repeat(30_000));
+    let body = "# comment\n".repeat(30_000) + "10.7.7.7\n";
+    let list = format!("HTTP/1.0 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     std::fs::write(directory.join("list"), list).unwrap();
     let _servers = [
         "socat -t60 TCP-LISTEN:80,fork,reuseaddr OPEN:list!!/dev/null",

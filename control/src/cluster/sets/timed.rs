@@ -9,6 +9,7 @@ use nearstate_nf_node::config::feeds::timed::{self, TimedChange};
 use nearstate_nf_node::service::feeds::{FeedQuestion, TIMED_MAX};
 use nearstate_placement::messages::pages::PageCopy;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use utoipa::ToSchema;
 
 /// Timed elements of a set.
@@ -61,6 +62,19 @@ pub struct TimedReport {
     pub ended_flows: usize,
     /// Whether all nodes use the change already, and all have ended their flows.
     pub is_complete: bool,
+}
+
+/// Divides a change into questions. An element that returns is not removed first.
+fn steps_of(removed: &[String], added: &[String], timeout_s: u32) -> Vec<TimedChange> {
+    let step =
+        |remove: &[_], add: &[_]| TimedChange { remove: remove.into(), add: add.into(), timeout_s };
+    if removed.len() + added.len() <= TIMED_MAX {
+        return vec![step(removed, added)];
+    }
+    let returning = BTreeSet::from_iter(added);
+    let removed = Vec::from_iter(removed.iter().filter(|it| !returning.contains(it)).cloned());
+    let removals = removed.chunks(TIMED_MAX).map(|some| step(some, &[]));
+    removals.chain(added.chunks(TIMED_MAX).map(|some| step(&[], some))).collect()
 }
 
 impl ClusterClient {
@@ -134,13 +148,7 @@ impl ClusterClient {
         if order.dry_run {
             return Ok(report);
         }
-        let step = |remove: &[_], add: &[_]| TimedChange {
-            remove: remove.into(),
-            add: add.into(),
-            timeout_s,
-        };
-        let mut steps = Vec::from_iter(removed.chunks(TIMED_MAX).map(|some| step(some, &[])));
-        steps.extend(added.chunks(TIMED_MAX).map(|some| step(&[], some)));
+        let steps = steps_of(&removed, &added, timeout_s);
         for (left, change) in (0..steps.len()).rev().zip(steps) {
             let question =
                 FeedQuestion::ChangeTimed { set: set.name.clone(), change, waits: left == 0 };

@@ -25,9 +25,19 @@ use nearstate_store::{Doorbell, TenantId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// Longest wait for a packet thread. A stalled one takes its tenants when it goes on.
 const PIPE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Feeds wait so many times as long as the last chain took, which bounds their load.
+const REST_FACTOR: u32 = 3;
+const REST_MAX: Duration = Duration::from_secs(5);
+
+/// Returns when feeds may change a chain again, after a change that began at this time.
+pub(super) fn end_of_rest(began: Instant) -> Instant {
+    Instant::now() + REST_MAX.min(began.elapsed() * REST_FACTOR)
+}
 
 /// The ways to one packet thread.
 #[derive(Clone, Debug)]
@@ -71,7 +81,9 @@ struct Put {
     routing: Option<TenantRouting>,
     counts: Arc<TenantCounts>,
     /// `None` if only its router changes.
-    parts: Option<(Box<TenantChain>, CacheTag)>,
+    parts: Option<Box<TenantChain>>,
+    /// `None` if its cached flows stay.
+    tag: Option<CacheTag>,
 }
 
 /// A tenant that all packet threads must change.
@@ -79,6 +91,7 @@ struct Changed<'a> {
     page: &'a ServedPage,
     /// Whether its router changes.
     is_new: bool,
+    has_new_chain: bool,
     /// The new tag of its cached flows.
     tag: Option<CacheTag>,
 }
@@ -107,8 +120,11 @@ impl Update {
             pipe.remove_tenant(id);
         }
         retag.iter_mut().for_each(|(tags, empty)| pipe.retag(tags, empty));
-        let put = |Put { id, routing, counts, parts }| {
-            let former = parts.and_then(|(parts, tag)| pipe.put_tenant(parts, tag));
+        let put = |Put { id, routing, counts, parts, tag }| {
+            let former = parts.and_then(|parts| match tag {
+                Some(tag) => pipe.put_tenant(parts, tag),
+                None => Some(pipe.renew_tenant(parts)),
+            });
             if let Some(routing) = routing {
                 router.put_tenant(id, routing, counts, pool);
             }
@@ -197,14 +213,13 @@ impl Installer {
         for new in served.tenants.values() {
             let old = old.get(&new.tenant.id());
             let is_new = old.is_none_or(|old| !Arc::ptr_eq(old, new));
+            let has_new_chain =
+                old.is_none_or(|old| !Arc::ptr_eq(&old.served.chain, &new.served.chain));
             let keeps_flows = !stale.contains(&new.tenant.id())
-                && old.is_some_and(|old| Arc::ptr_eq(&old.served.chain, &new.served.chain));
+                && old.is_some_and(|old| !has_new_chain || has_only_other_sets(old, new));
             if is_new || !keeps_flows {
-                changed.push(Changed {
-                    page: new,
-                    is_new,
-                    tag: (!keeps_flows).then(&mut next_tag),
-                });
+                let tag = (!keeps_flows).then(&mut next_tag);
+                changed.push(Changed { page: new, is_new, has_new_chain, tag });
             }
         }
         let needs_pass_buffers = !self.has_pass_buffers
@@ -213,15 +228,12 @@ impl Installer {
         let directory = Arc::new(directory_of(&served, layout));
         let update = |(at, pipe): (usize, &InstalledPipe)| {
             let maker = pipe.updates.tenant_chain_maker();
-            let put = |Changed { page: it, is_new, tag }: &Changed<'_>| {
+            let put = |&Changed { page: it, is_new, has_new_chain, tag }: &Changed<'_>| {
                 let counts = it.counts.0[at].clone();
-                let parts = tag.map(|tag| (maker.make(&it.served.chain, counts.clone()), tag));
-                Put {
-                    id: it.tenant.id(),
-                    routing: is_new.then(|| it.routing.clone()),
-                    counts,
-                    parts,
-                }
+                let parts = (has_new_chain || tag.is_some())
+                    .then(|| maker.make(&it.served.chain, counts.clone()));
+                let routing = is_new.then(|| it.routing.clone());
+                Put { id: it.tenant.id(), routing, tag, counts, parts }
             };
             Update {
                 directory: directory.clone(),
@@ -235,6 +247,12 @@ impl Installer {
         let updates = self.pipes.iter().enumerate().map(update).collect();
         Installation::Roster { served, updates }
     }
+}
+
+/// Whether only feeds have changed, and no known flow depends on them.
+fn has_only_other_sets(old: &ServedPage, new: &ServedPage) -> bool {
+    old.tenant.revision == new.tenant.revision
+        && keeps_decisions(&old.served.config, &new.served.config)
 }
 
 fn directory_of(served: &ServedRoster, own: &Layout) -> Directory {

@@ -1,6 +1,6 @@
 //! Follows the roster: builds the chains and the routing of the tenants that come from pages.
 
-use super::installer::{ClusterSteering, Installer};
+use super::installer::{ClusterSteering, Installer, end_of_rest};
 use super::{RETRY_PAUSE, pause};
 use crate::config::feeds;
 use crate::config::tenant::{DEFAULT_TENANT, Roster, Tenant};
@@ -14,6 +14,7 @@ use nearstate_placement::system::pages::Pages;
 use nearstate_store::host::world;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use tokio::time::{Instant, sleep_until};
 
 /// How often a starting node asks for the tenants before it starts without them.
 const FIRST_TRIES: usize = 5;
@@ -106,13 +107,20 @@ impl LiveRoster {
         let mut stale = state.stale_flows.of_further.subscribe();
         let mut feeds = state.feeds.pages.subscribe();
         loop {
+            let began = Instant::now();
             self.catch_up(state).await;
+            let rest_until = end_of_rest(began);
+            let new_feeds = async {
+                // The node's state has the sender, so this wait cannot fail.
+                let _ = feeds.changed().await;
+                sleep_until(rest_until).await;
+            };
             let new_layout =
                 futures::future::OptionFuture::from(layouts.as_mut().map(|it| it.changed()));
             tokio::select! {
                 _ = rosters.changed() => {}
                 _ = stale.changed() => {}
-                _ = feeds.changed() => {}
+                () = new_feeds => {}
                 Some(_) = new_layout => {}
             }
         }

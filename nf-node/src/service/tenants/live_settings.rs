@@ -6,7 +6,7 @@
 //! on this node, the old chain stays, and packets that need the new one wait. Test:
 //! `a_version_that_a_node_cannot_use_gives_no_chain`.
 
-use super::installer::{ClusterSteering, Installation, InstalledPipe, Installer};
+use super::installer::{ClusterSteering, Installation, InstalledPipe, Installer, end_of_rest};
 use crate::chain::Chain;
 use crate::config::chain::ChainConfig;
 use crate::config::feeds;
@@ -35,10 +35,6 @@ use tokio::time::{Instant, sleep_until};
 
 /// Pause before a failed save is repeated.
 const SAVE_PAUSE: Duration = Duration::from_secs(1);
-
-/// Feeds wait so many times as long as the last chain took, which bounds their load.
-const REST_FACTOR: u32 = 3;
-const REST_MAX: Duration = Duration::from_secs(5);
 
 /// The way to give a pipe a new chain, and the bell that wakes it.
 type WayToPipe = (Arc<ChainUpdates<SteeredChain>>, Arc<Doorbell>);
@@ -149,6 +145,7 @@ impl LiveSettings {
         let mut feeds = node.feeds.pages.subscribe();
         let mut rest_until = Instant::now();
         while let Some(files) = &files
+            && settings.number() > 0
             && (self.config.has_feeds()
                 || settings.number() > node.served().default.chain.version())
         {
@@ -163,7 +160,7 @@ impl LiveSettings {
             }
             let began = Instant::now();
             self.load(settings.clone(), files.clone(), node).await;
-            rest_until = Instant::now() + REST_MAX.min(began.elapsed() * REST_FACTOR);
+            rest_until = end_of_rest(began);
         }
         self.forget_stale_flows_until(node, end).await
     }
@@ -297,7 +294,8 @@ pub(crate) fn first_stages(
 ) -> Result<(SteeredChain, ChainConfig), NodeError> {
     let settings = node.cluster.view.settings();
     let pages = node.feeds.known();
-    let is_complete = !config.has_feeds() && config.files().all(|file| file.content().is_some());
+    let is_complete = !(config.has_feeds() && pages.is_some())
+        && config.files().all(|file| file.content().is_some());
     let (chain, used, version) = match settings.number() {
         0 | 1 if is_complete => (first, config.clone(), 1),
         version => {

@@ -168,9 +168,12 @@ struct Room {
 
 impl Room {
     fn has(&self, services: &[ServiceConfig]) -> bool {
+        // Addresses that join or drain have a budget of their own, so a full tenant can change all.
+        let is_idle = |it: &BackendConfig| it.of_name.is_some() && it.weight == 0;
+        let fit = |idle| probes_fit(services, |it| is_idle(it) == idle).is_ok();
         let watched = services.iter().filter(|it| self.measures_all || it.check.is_some());
         watched.map(|it| it.backends.len()).sum::<usize>() <= CHECKED_MAX
             && services.iter().all(|it| it.backends.len() <= BACKENDS_MAX)
-            && (self.tenant == Mark::CLUSTER || probes_fit(services).is_ok())
+            && (self.tenant == Mark::CLUSTER || [true, false].into_iter().all(fit))
     }
 }

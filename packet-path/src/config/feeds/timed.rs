@@ -61,7 +61,7 @@ pub struct TimedChange {
 }
 
 impl TimedChange {
-    /// Returns a change for each page that differs.
+    /// Returns the changes of the pages that differ. A small set takes one, and so has no gap.
     pub fn changes(
         &self,
         id: &FeedId,
@@ -76,6 +76,7 @@ impl TimedChange {
         let end_s = now_ms.div_ceil(1000) + u64::from(self.timeout_s);
         let mut changes = Vec::new();
         let mut growth = 0;
+        let mut room = 0;
         for number in 0..count {
             let page = number.to_string();
             let old = pages.get(&id.key(&page)).map_or("", |it| &it.text);
@@ -100,7 +101,14 @@ impl TimedChange {
             ends.extend(own.into_iter().map(|element| (element.as_str(), end_s)));
             let new = text_of(ends)?;
             growth += new.len() as isize - old.len() as isize;
-            changes.extend((new != old).then(|| id.writing(pages, &page, new)));
+            if new != old {
+                let begun: Option<PageChange> = changes.pop_if(|_| new.len() <= room);
+                room = if begun.is_some() { room } else { PAGE_BYTES_MAX } - new.len();
+                let key = id.key(&page);
+                changes.push(
+                    begun.unwrap_or_default().expect(&key, pages.revision_of(&key)).put(key, new),
+                );
+            }
         }
         id.check_growth(pages, growth.try_into().unwrap_or(0)).map(|()| changes)
     }

@@ -2,7 +2,7 @@
 
 use super::checks::require;
 use super::{TenantError, TenantFile};
-use crate::config::chain::{ChainConfig, Remote, ServiceConfig};
+use crate::config::chain::{BackendConfig, ChainConfig, Remote, ServiceConfig};
 use crate::nf::timeouts::Timeouts;
 
 /// Most backends of a tenant with a health check, and most probes a second from one node to them.
@@ -86,13 +86,17 @@ fn has_own_marks(chain: &ChainConfig) -> bool {
 }
 
 /// Checks the limits that the table names. All tenants share one thread for their probes.
-pub(crate) fn probes_fit(services: &[ServiceConfig]) -> Result<(), TenantError> {
+pub(crate) fn probes_fit(
+    services: &[ServiceConfig],
+    counts: impl Fn(&BackendConfig) -> bool,
+) -> Result<(), TenantError> {
     let mut backends = 0;
     let mut per_s = 0.0;
     for (at, service) in services.iter().enumerate() {
         let Some(check) = &service.check else { continue };
-        backends += service.backends.len();
-        per_s += service.backends.len() as f64 * 1000.0 / f64::from(check.interval_ms.max(1));
+        let own = service.backends.iter().filter(|it| counts(it)).count();
+        backends += own;
+        per_s += own as f64 * 1000.0 / f64::from(check.interval_ms.max(1));
         let key = format!("chain.load_balancer.service.{at}.check");
         require(backends <= CHECKED_BACKENDS_MAX, &key, || {
             format!("makes {backends} checked backends: a tenant may have {CHECKED_BACKENDS_MAX}")

@@ -127,7 +127,7 @@ impl TenantFile {
         if let Some(key) = lacking.find_map(|it| it.conflict_in(self)) {
             require(false, key, || "exists only for the cluster's own chain: remove it".into())?;
         }
-        probes_fit(chain.services())?;
+        probes_fit(chain.services(), |_| true)?;
         feeds::check_tenant(chain)?;
         require(chain.services().len() <= SERVICES_MAX, "chain.load_balancer.service", || {
             format!("stands more than {SERVICES_MAX} times")

@@ -138,6 +138,13 @@ impl Feedback {
         self.sensors.prepare();
     }
 
+    /// Goes on with the round of the chain that this one replaces.
+    pub fn inherit(&self, old: &Self) {
+        let mut signals = self.sensors.inherit(&old.sensors);
+        signals.merge(core::mem::take(&mut *lock(&old.inbox)));
+        lock(&self.inbox).merge(signals);
+    }
+
     /// Takes what this node has measured and been told since the last call.
     pub fn take_signals(&self) -> Signals {
         let mut signals = self.sensors.take();

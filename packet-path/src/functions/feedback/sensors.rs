@@ -19,7 +19,7 @@ use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::Endpoint;
 use nearstate_store::splitmix::mix;
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 /// A client that closes an unanswered connection after this time has given up. One that does so
 /// earlier may only have ended its request.
@@ -30,7 +30,7 @@ pub(super) struct Sensors {
     backends: BTreeMap<BackendId, Sensor>,
     opened: AtomicU64,
     untracked: AtomicU64,
-    tables: OnceLock<Tables>,
+    tables: OnceLock<Arc<Tables>>,
 }
 
 #[derive(Debug)]
@@ -108,12 +108,24 @@ impl Sensors {
         let has_traffic = |it: &Sensor| it.opened.load(Relaxed) + it.accepted.load(Relaxed) > 0;
         if self.tables.get().is_none() && self.backends.values().any(has_traffic) {
             let new = || Tables { clients: ClientTable::new(), watches: Stopwatches::new() };
-            self.tables.get_or_init(new);
+            self.tables.get_or_init(|| new().into());
         }
+    }
+
+    /// Shares the tables of an earlier chain, and takes its other counts.
+    pub(super) fn inherit(&self, old: &Self) -> Signals {
+        old.prepare();
+        old.tables.get().inspect(|tables| drop(self.tables.set(Arc::clone(tables))));
+        old.take_counts()
     }
 
     pub(super) fn take(&self) -> Signals {
         self.prepare();
+        let clients = self.tables.get().iter().flat_map(|it| it.clients.take()).collect();
+        Signals { clients, ..self.take_counts() }
+    }
+
+    fn take_counts(&self) -> Signals {
         let all = self.backends.iter().map(|(id, sensor)| {
             let signals = BackendSignals {
                 opened: take(&sensor.opened),
@@ -127,7 +139,7 @@ impl Sensors {
         });
         Signals {
             backends: all.filter(|(_, it)| *it != BackendSignals::default()).collect(),
-            clients: self.tables.get().iter().flat_map(|it| it.clients.take()).collect(),
+            clients: BTreeMap::new(),
             opened: take(&self.opened),
             untracked: take(&self.untracked),
         }
@@ -145,7 +157,7 @@ impl Sensors {
     fn note_client(&self, call: &Call<'_>, client: Endpoint, service: Endpoint, it: ClientEvent) {
         // All clients inside have the service's own address.
         if client.address != service.address
-            && let Some(Tables { clients, .. }) = self.tables.get()
+            && let Some(Tables { clients, .. }) = self.tables.get().map(Arc::as_ref)
             && !clients.count(ClientKey::of(client.address), it, call.steering().seed())
         {
             raise(&self.untracked);

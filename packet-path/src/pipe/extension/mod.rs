@@ -164,6 +164,20 @@ impl Extension {
         })
     }
 
+    /// Goes on with the memory of the same settings. Feeds and verdicts may come every second.
+    pub(super) fn inherit(&mut self, old: &mut Self) {
+        if self.chain.version() != old.chain.version() {
+            return;
+        }
+        if self.memory.len() == old.memory.len() {
+            core::mem::swap(&mut self.memory, &mut old.memory);
+        }
+        // The same version has the same seed, so its numbers would repeat.
+        if let (Some(new), Some(old)) = (&mut self.local_memory, &old.local_memory) {
+            new.uniques = old.uniques;
+        }
+    }
+
     pub(super) const fn has_local_memory(&self) -> bool {
         self.local_memory.is_some()
     }

@@ -74,6 +74,9 @@ pub trait Tenancy {
     /// Adds or replaces a tenant. Returns its former parts, so that another thread frees them.
     fn put_tenant(&mut self, parts: Box<TenantChain>, tag: CacheTag) -> Option<Box<TenantChain>>;
 
+    /// Gives a known tenant a chain that treats its cached flows alike. Returns the former one.
+    fn renew_tenant(&mut self, parts: Box<TenantChain>) -> Box<TenantChain>;
+
     /// Removes a tenant as soon as it has no packets. The router must pass no more of them.
     fn remove_tenant(&mut self, tenant: TenantId);
 
@@ -115,6 +118,13 @@ impl<S: StateAccess, C: Stages + 'static> Tenancy for Pipe<S, C> {
         self.tenants.count += 1;
         self.tenants.further[at] = Some(parts);
         None
+    }
+
+    fn renew_tenant(&mut self, parts: Box<TenantChain>) -> Box<TenantChain> {
+        let id = parts.chain.tenant();
+        let mut parts: Box<TenantChain<C>> = same_type(parts);
+        self.exchange_chain(id, &mut parts);
+        same_type(parts)
     }
 
     fn remove_tenant(&mut self, id: TenantId) {
@@ -161,6 +171,9 @@ impl<S: StateAccess, C: Stages> Pipe<S, C> {
         let Self { tenants, parking, buffers, .. } = self;
         let Some(tenant) = tenants.get_mut(id) else { unreachable!("the caller knows the tenant") };
         parts.parked = tenant.parked;
+        if let (Some(new), Some(old)) = (&mut parts.extension, &mut tenant.extension) {
+            new.inherit(old);
+        }
         core::mem::swap(tenant, parts);
         tenants.extended -= usize::from(parts.is_extended());
         if tenants.are_marked && parts.parked == 0 {

@@ -39,7 +39,8 @@ const fn numbers(site: &Site) -> [(&'static str, Range<u32>); 2] {
 
 fn start_servers(site: &mut Site, fetched: Range<u32>) {
     let prefixes = Vec::from_iter(fetched.map(|it| json!({ "net": items::prefix(it) })));
-    site.write("list", &format!("HTTP/1.0 200 OK\r\n\r\n{}", json!({ "prefixes": prefixes })));
+    let body = json!({ "prefixes": prefixes }).to_string();
+    site.write("list", &format!("HTTP/1.0 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len()));
     let hosts = (0..ADDRESSES).map(|it| format!("{} pool.test\n", items::backend(99, it).ip()));
     site.write("hosts", &hosts.collect::<String>());
     let hosts = site.directory().join("hosts");

@@ -42,6 +42,13 @@ pub(super) struct FeedbackLoop {
 impl Feature for FeedbackLoop {
     fn prepare(&self, node: &NodeState, tenant: &ServedTenant) {
         impose_decisions(node, tenant);
+        // Feeds may bring several chains within one round.
+        if let Some(new) = Feedback::of(tenant.chain.chain())
+            && let Some(old) = node.served().named(&tenant.name)
+            && (old.id() == tenant.id() && old.fed != tenant.fed)
+        {
+            Feedback::of(old.chain.chain()).inspect(|old| new.inherit(old));
+        }
     }
 
     fn run<'a>(&'a self, node: &'a NodeState) -> BoxFuture<'a, ()> {

@@ -8,11 +8,14 @@ use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body as _, Incoming};
-use hyper::header::{ACCEPT, ACCEPT_ENCODING, CONNECTION, HOST, LOCATION, USER_AGENT};
+use hyper::header::{
+    ACCEPT, ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, HOST, LOCATION, TRANSFER_ENCODING,
+    USER_AGENT,
+};
 use hyper::{Request, Response, StatusCode};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -29,16 +32,31 @@ const SMALL_BYTES_MAX: usize = 64 << 10;
 /// The memory for bodies.
 struct Budget {
     mib_max: usize,
-    large: Semaphore,
+    /// A large body needs a permit of each.
+    large: Vec<&'static Semaphore>,
 }
 
-static OF_DEFAULT: Budget = Budget { mib_max: 32, large: Semaphore::const_new(4) };
-static OF_FURTHER: Budget = Budget { mib_max: 4, large: Semaphore::const_new(16) };
+impl Budget {
+    fn of(networks: &Networks) -> Self {
+        static OF_DEFAULT: Semaphore = Semaphore::const_new(4);
+        static OF_FURTHER: Semaphore = Semaphore::const_new(32);
+        /// By the id. One tenant's slow servers must not take all permits.
+        static OF_EACH: LazyLock<Vec<Semaphore>> =
+            LazyLock::new(|| (0..1024).map(|_| Semaphore::new(1)).collect());
+        match networks {
+            Networks::Host => Self { mib_max: 32, large: vec![&OF_DEFAULT] },
+            Networks::Router { page, .. } => {
+                let own = &OF_EACH[usize::from(page.tenant.id().0) % OF_EACH.len()];
+                Self { mib_max: 4, large: vec![own, &OF_FURTHER] }
+            }
+        }
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Body {
     bytes: Vec<u8>,
-    permit: Option<SemaphorePermit<'static>>,
+    permits: Vec<SemaphorePermit<'static>>,
 }
 
 impl Body {
@@ -79,9 +97,10 @@ async fn ask(resolver: &Resolver, url: &Url) -> Result<Answer, String> {
     if url.has_tls() {
         stream = secure(stream, url.host()).await.map_err(|why| format!("TLS fails: {why}"))?;
     }
-    let budget =
-        if matches!(resolver.networks, Networks::Host) { &OF_DEFAULT } else { &OF_FURTHER };
-    let answer = exchange_http(stream, request, |response| read(response, budget)).await;
+    let answer = exchange_http(stream, request, |response| {
+        read(response, Budget::of(&resolver.networks), url.has_tls())
+    })
+    .await;
     answer.map_err(|error| format!("HTTP fails: {error}"))?
 }
 
@@ -132,7 +151,11 @@ async fn secure(stream: Box<dyn Stream>, host: &str) -> Result<Box<dyn Stream>, 
     Ok(Box::new(secured.map_err(|error| error.to_string())?))
 }
 
-async fn read(mut response: Response<Incoming>, budget: &'static Budget) -> Result<Answer, String> {
+async fn read(
+    mut response: Response<Incoming>,
+    budget: Budget,
+    has_tls: bool,
+) -> Result<Answer, String> {
     let status = response.status();
     let location = response.headers().get(LOCATION).and_then(|it| it.to_str().ok());
     if let Some(location) = location.filter(|_| matches!(status.as_u16(), 301..=303 | 307 | 308)) {
@@ -141,16 +164,24 @@ async fn read(mut response: Response<Incoming>, budget: &'static Budget) -> Resu
     if status != StatusCode::OK {
         return Err(format!("the server answers {status}"));
     }
+    // Otherwise a server that dies ends the body as one that has finished (RFC 9112 section 8).
+    let shows_end = has_tls
+        || [CONTENT_LENGTH, TRANSFER_ENCODING].iter().any(|it| response.headers().contains_key(it));
     let mut body = Body::default();
     loop {
         let size = response.size_hint().lower().saturating_add(body.bytes.len() as u64);
         if size > (budget.mib_max as u64) << 20 {
             return Err(format!("the answer has more than {} MiB", budget.mib_max));
         }
-        if body.bytes.len() > SMALL_BYTES_MAX && body.permit.is_none() {
-            body.permit = budget.large.acquire().await.ok();
+        if body.bytes.len() > SMALL_BYTES_MAX {
+            for permits in &budget.large[body.permits.len()..] {
+                body.permits.extend(permits.acquire().await);
+            }
         }
-        let Some(frame) = response.frame().await else { return Ok(Answer::Body(body)) };
+        let Some(frame) = response.frame().await else {
+            let doubt = "the answer may be cut: let the server send Content-Length, or use HTTPS";
+            return if shows_end { Ok(Answer::Body(body)) } else { Err(doubt.to_owned()) };
+        };
         let frame = frame.map_err(|_| "the answer breaks off")?;
         body.bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
     }

@@ -12,7 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
 /// An address goes once it has had no connections for so long, beyond the age of the counts.
-const IDLE: Duration = Duration::from_secs(5);
+/// Those that it has closed may still repeat their last segments.
+const IDLE: Duration = Duration::from_secs(30);
+/// After so many waits a node that cannot follow no longer holds up the others.
+const WAITS_MAX: usize = 5;
 /// The longest pause after a failure.
 const RETRY_S_MAX: u32 = 5;
 
@@ -82,9 +85,11 @@ impl Follower<'_> {
             if next == known {
                 break;
             }
-            if !known.joining.is_empty() {
-                // A node that is late drops the packets of the new flows until it has caught up.
-                until_all_use(feeder.node, id.tenant).await;
+            // A node that does not know an address cannot translate its answers.
+            for _ in 0..WAITS_MAX {
+                if known.joining.is_empty() || until_all_use(feeder.node, id.tenant).await {
+                    break;
+                }
             }
             feeder.write(&next.writing(id, &pages)).await?;
         }

@@ -31,12 +31,13 @@ pub(super) struct Feeds {
     sockets: Sockets,
     counts: Counts,
     /// Changes of timed elements take turns, because each would make the others start again.
-    turns: Mutex<()>,
+    /// Those of `default` never wait for further tenants.
+    turns: [Mutex<()>; 2],
 }
 
 impl Feeds {
     pub(super) fn new(sockets: Sockets, counts: Counts) -> Self {
-        Self { sockets, counts, turns: Mutex::default() }
+        Self { sockets, counts, turns: Default::default() }
     }
 }
 
@@ -57,7 +58,7 @@ impl Feature for Feeds {
         Box::pin(async move {
             Ok(encode(&match asked.decode()? {
                 FeedQuestion::ChangeTimed { set, change, waits } => {
-                    let turn = self.turns.lock().await;
+                    let turn = self.turns[usize::from(asked.tenant.is_default())].lock().await;
                     timed::change_set(node, &asked.tenant, &set, change).await?;
                     drop(turn);
                     waits && feeder::until_all_use(node, asked.tenant.mark()).await

@@ -42,6 +42,7 @@ async fn only_a_whole_body_within_the_limit_counts() {
     ] {
         assert_eq!(download(heads, b"").await, expected);
     }
+    assert!(download(&["200 OK||list"], b"").await.contains("may be cut"));
     assert_eq!(download(&["200 OK||"], &[b' '; 1 << 14]).await, "the answer has more than 32 MiB");
 }
 

@@ -51,8 +51,8 @@ pub struct BackendUnit {
     /// The port at which the flow reaches the backend.
     port: u16,
     pub flow_slot: SlotId,
-    /// These two are those of the stored entry.
-    pub slot: SlotId,
+    /// These two are those of the stored entry. A pipe's read does not tell the slot.
+    slot: SlotId,
     pub version: Version,
 }
 

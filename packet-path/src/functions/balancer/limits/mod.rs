@@ -104,7 +104,13 @@ impl Limits {
     }
 
     /// Returns `Ok` once the flow has a unit of the backend that it reaches at this endpoint.
-    fn take(&self, call: &mut Call<'_>, flow: ClientFlow, reached: Endpoint) -> Result<(), Halt> {
+    fn take(
+        &self,
+        call: &mut Call<'_>,
+        flow: ClientFlow,
+        reached: Endpoint,
+        need: Need,
+    ) -> Result<(), Halt> {
         let balancer = balancer_in(call.built_in());
         let table = balancer.and_then(|it| it.service(self.protocol, &self.service));
         let Some((table, number)) = table.and_then(|it| Some((it, it.number_of(&reached)?))) else {
@@ -112,18 +118,39 @@ impl Limits {
         };
         let backend = table.backends[number].endpoint;
         let old = self.unit_of(call, flow)?;
+        let other = old.map(|it| it.id.backend).filter(|it| *it != backend);
         // Writing the unit of an earlier flow again keeps the task from freeing it.
-        if old.is_some_and(|it| it.id.backend == backend) && *call.memo() & HAS_PAID != 0 {
+        if old.is_some() && other.is_none() && *call.memo() & HAS_PAID != 0 {
             return Ok(());
         }
-        if *call.memo() & !HAS_PAID >= REFUSALS_MAX {
+        // A copy of the packet may be opening the flow there, at a node with other backends.
+        let is_up = |it| table.number_of(&it).is_none_or(|at| table.standings[at].is_up());
+        let has_rival =
+            call.decisions().balancing == Some(BalancerStep::Opens) && other.is_some_and(is_up);
+        if has_rival || *call.memo() & !HAS_PAID >= REFUSALS_MAX {
             return Err(self.full.drop());
         }
         let slot = self.slot(call);
         let has_count = call.peek(slot, &self.count_key(call, backend))?.is_some();
         let unit = BackendUnit::new(flow, self.service, backend, reached.port, call.slot());
-        Err(call.try_commit(slot, |it| unit.take(old, self.most[number], has_count, it)))
+        let most = if need == Need::Room { self.most[number] } else { u32::MAX };
+        Err(call.try_commit(slot, |changes| unit.take(old, most, has_count, changes)))
     }
+
+    /// Returns `Ok` once the flow with this key for its backend has no unit.
+    fn release(&self, call: &mut Call<'_>, flow: ClientFlow, key: &Key) -> Result<(), Halt> {
+        match self.unit_of(call, flow)?.filter(|unit| unit.flow_key() == *key) {
+            Some(unit) => Err(call.commit(self.slot(call), |changes| unit.release(changes))),
+            None => Ok(()),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Room,
+    /// The connection has outlived a reset. It exists, so it counts even above the limit.
+    Count,
 }
 
 /// The stage around the chain. So only flows that the firewall admits take a unit.
@@ -140,12 +167,23 @@ impl PacketFunction for Accountant {
         }
         let FlowTuple { protocol, source, destination } = call.tuple();
         call.inner()?;
+        let tenant = call.tenant();
+        // A SYN after a reset may change no entry, and a copy may have moved the unit meanwhile.
+        let opens = segment(call.packet()) == Some(Segment::Syn)
+            || matches!(
+                call.decisions().balancing,
+                Some(BalancerStep::Opens | BalancerStep::Moves)
+            );
         let [client, backend] = match call.side() {
+            Side::Outside if opens => {
+                let Some(limits) = self.0.get(protocol, &destination) else { return Ok(()) };
+                let flow = ClientFlow { tenant, protocol, client: source, service: destination };
+                return limits.take(call, flow, call.tuple().destination, Need::Room);
+            }
             _ if !call.has_requests() => return Ok(()),
             Side::Outside => [source, call.tuple().destination],
             Side::Inside => [destination, source],
         };
-        let tenant = call.tenant();
         let key = state_key::balance_reply(tenant, protocol, client, backend);
         let Some(reply) = call.requested(&key).map(|it| Choice::decode(it.value)) else {
             return Ok(());
@@ -153,14 +191,10 @@ impl PacketFunction for Accountant {
         let Some(limits) = self.0.get(protocol, &reply.to) else { return Ok(()) };
         let flow = ClientFlow { tenant, protocol, client, service: reply.to };
         if !is_open(reply) {
-            let unit = limits.unit_of(call, flow)?.filter(|unit| unit.flow_key() == key);
-            return unit.map_or(Ok(()), |it| Err(call.commit(it.slot, |all| it.release(all))));
+            return limits.release(call, flow, &key);
         }
-        let opens = segment(call.packet()) == Some(Segment::Syn)
-            || matches!(
-                call.decisions().balancing,
-                Some(BalancerStep::Opens | BalancerStep::Moves)
-            );
-        if opens { limits.take(call, flow, backend) } else { Ok(()) }
+        let was_open =
+            call.peek(call.slot(), &key)?.is_none_or(|it| is_open(Choice::decode(&it.value)));
+        if was_open { Ok(()) } else { limits.take(call, flow, backend, Need::Count) }
     }
 }

@@ -93,3 +93,18 @@ fn the_unit_of_an_expired_flow_can_be_freed_unless_its_client_has_returned() {
         assert_eq!(units(&site).len(), usize::from(returns));
     }
 }
+
+#[test]
+fn a_connection_counts_again_if_it_follows_a_refusal_or_outlives_a_reset() {
+    let mut site = limited(&[1], "");
+    let from = client(1, 0);
+    for (side, flags, count) in
+        [(Outside, SYN, 1), (Inside, RST, 0), (Outside, SYN, 1), (Inside, SYN_ACK, 1)]
+            .into_iter()
+            .chain([(Outside, ACK, 1), (Outside, RST, 0), (Inside, ACK, 1)])
+    {
+        let [source, to] = if side == Outside { [from, WEB] } else { [backend(0), from] };
+        site.cluster.send(0, side, &tcp(flags, source, to));
+        assert_eq!(units(&site).len(), count, "{side:?} {flags}");
+    }
+}

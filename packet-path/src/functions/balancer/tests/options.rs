@@ -27,6 +27,15 @@ fn backends_take_turns_by_their_weights() {
 }
 
 #[test]
+fn turns_go_on_in_another_chain_of_the_same_settings() {
+    let mut site = Site::new(&service(WEB, &[1; 3], IN_TURN));
+    for backend in [0, 1, 2, 0] {
+        site.cluster.apply_as(&site.document, 1).unwrap();
+        assert_eq!(turns(&mut site, 1), [backend]);
+    }
+}
+
+#[test]
 fn backups_stand_in_by_their_order_and_keep_their_connections() {
     for method in ["hash", "round-robin", "least-connections"] {
         for (all, standing_in) in [(false, &[9][..]), (true, &[3, 9])] {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::functions::branches::hosts::{self, Hosts, TCP, Traffic, UDP, settings};
+use crate::functions::feedback::Feedback;
 
 const PORTS: &str = "203.0.113.80:443,80,30000-32767";
 const HOSTS: [&str; 2] = ["10.0.1.5", "10.0.1.6"];
@@ -104,4 +105,21 @@ fn a_service_is_written_as_it_was_read_and_wrong_ports_have_a_message() {
         let error = TestCluster::new(&text(address, backends)).err().unwrap();
         assert!(error.contains(words), "{address}: {error}");
     }
+}
+
+#[test]
+fn feedback_measures_all_ports_and_keeps_its_round_in_the_chain_of_a_feed() {
+    let text = settings("load-balancer", &hosts::service(PORTS, &HOSTS[..1], ""))
+        .replace("\"]", "\", 'feedback']");
+    let mut hosts = Hosts::new(&text);
+    for port in 30000..30005 {
+        hosts.open(call(TCP, "192.0.2.1:7", port)).unwrap();
+        let old = hosts.cluster.chain().clone();
+        hosts.cluster.apply_as(&text, 1).unwrap();
+        let [new, old] = [hosts.cluster.chain(), &old].map(|it| Feedback::of(it.chain()).unwrap());
+        new.inherit(old);
+    }
+    let signals = Feedback::of(hosts.cluster.chain().chain()).unwrap().take_signals();
+    let accepted = Vec::from_iter(signals.backends.values().map(|it| it.accepted));
+    assert_eq!(accepted, [5]);
 }
