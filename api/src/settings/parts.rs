@@ -169,6 +169,12 @@ impl Editor {
             other => other,
         };
         let found = config.written_backends().iter().position(|it| it.endpoint == end);
+        let is_address = !matches!(end, BackendEnd::Name { .. });
+        if found.is_none() && is_address && !config.named_backends.is_empty() {
+            let detail = "an entry for this address could override that of a name, with its limit: \
+                          change the name's weight, or the settings as a whole";
+            return Err(Problem::new(ProblemKind::Conflict, detail));
+        }
         let service = table_at(self.list("load_balancer", "service")?, service)?;
         let backends = service.get_mut("backends").ok_or_else(other_spelling)?;
         match (found, weight.map(i64::from)) {
@@ -415,6 +421,9 @@ mod tests {
             service: ([203, 0, 113, 80], 443).into(),
             endpoint: BackendEnd::Endpoint(([10, 0, 1, 1], port).into()),
         };
+        let named = format!("{head}backends = [{{ endpoint = 'web:1' }}]");
+        let shadowing = Editor::edit(&named, |it| it.set_backend(&name(1), Some(0)));
+        assert_eq!(shadowing.unwrap_err().kind(), ProblemKind::Conflict);
         for list in [
             "backends = [{ endpoint = '10.0.1.1:1' }]",
             "[[chain.load-balancer.service.backends]]\nendpoint = '10.0.1.1:1'",

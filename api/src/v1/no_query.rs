@@ -45,7 +45,8 @@ pub(super) async fn refuse(
         && (caller.tenant().is_none() || path.as_str().starts_with("/v1/tenants/"))
     {
         caller.require(role)?;
-        let detail = "this operation takes no query: remove it. Previews are below /v1/plans";
+        let detail = "this operation takes no query: remove it. Previews are below /v1/plans, or \
+                      need `dry_run` in the body";
         return Err(Problem::new(ProblemKind::Malformed, detail));
     }
     Ok(next.run(request).await)

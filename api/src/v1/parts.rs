@@ -267,7 +267,7 @@ struct BackendPath {
     /// The protocol of the service: `tcp` or `udp`.
     #[param(value_type = String, pattern = "^(tcp|udp)$", example = "tcp")]
     protocol: ServiceProtocol,
-    /// The endpoint of the service, as IP:PORT with its first port.
+    /// The endpoint of the service, as IP:PORT with its first port or all ports.
     #[param(example = "203.0.113.80:443")]
     address: String,
     /// The endpoint of the backend, as IP:PORT or NAME:PORT. The port may be missing.
@@ -279,7 +279,7 @@ impl BackendPath {
     fn name(&self) -> Result<BackendName, Problem> {
         Ok(BackendName {
             protocol: self.protocol,
-            service: parse("address", &self.address)?,
+            service: parse("address", self.address.split([',', '-']).next().unwrap_or_default())?,
             endpoint: parse("endpoint", &self.endpoint)?,
         })
     }

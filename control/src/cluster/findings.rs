@@ -106,7 +106,7 @@ impl ClusterStatus {
             Finding::warning(
                 Subject::Feeds,
                 format!("Lookups or downloads fail for {failing}."),
-                "The last good answers stay in use. `nearstate backends` and `nearstate sets list` \
+                "Any earlier answers stay in use. `nearstate backends` and `nearstate sets list` \
                  have the reasons.",
             )
         })

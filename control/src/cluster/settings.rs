@@ -57,6 +57,9 @@ pub enum SettingsError {
     /// This release cannot read a set that the cluster has accepted.
     #[error("a set cannot be read: {0}; use the release that the nodes run")]
     Set(String),
+    /// A change of timed elements is wrong or too large.
+    #[error("{0}")]
+    Timed(String),
     /// There is no earlier version.
     #[error("there is nothing to undo: these are the settings with which the cluster was formed")]
     NothingToUndo,

@@ -224,7 +224,20 @@ const NEW_FLOWS: &str = "new flows, and open flows go on unless you also end the
 fn sets(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
     let mut before: BTreeMap<_, _> = old.sets.iter().map(|set| (&set.name, set)).collect();
     for set in &new.sets {
-        let change = match before.remove(&set.name) {
+        let had = before.remove(&set.name);
+        let loses = |has: fn(&SetConfig) -> bool| had.is_some_and(has) && !has(set);
+        if loses(|it| it.timeout_s > 0) {
+            lines.push(format!("WARNING: set {} loses its timed elements", set.name));
+        }
+        if loses(|it| it.url.is_some()) {
+            lines.push(format!("WARNING: set {} loses its download", set.name));
+        } else if had.is_some_and(|it| it.url.is_some() && it.url != set.url) {
+            lines.push(format!(
+                "set {}: keeps the old URL's list until the new one answers",
+                set.name
+            ));
+        }
+        let change = match had {
             None => "added".to_owned(),
             Some(old) if old.file != set.file => match words_in_file(old).zip(words_in_file(set)) {
                 Some((old, new)) => format!("another file, {}", count_changes(old, new)),
@@ -365,7 +378,7 @@ fn services(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
     let name = |service: &ServiceConfig| (service.address, service.protocol.number());
     if old.service.iter().map(name).ne(new.service.iter().map(name)) {
         let count = count_changes(old.service.iter().map(name), new.service.iter().map(name));
-        let stays = |old| new.service.iter().any(|new| name(new) == name(old));
+        let stays = |old| new.service.iter().any(|new| new.shares_port(old));
         lines.push(match old.service.iter().all(stays) {
             true => format!("services: {count}; open flows keep their backends"),
             false => format!("WARNING: services: {count}; flows of a service that is gone are cut"),
@@ -373,6 +386,7 @@ fn services(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
     }
     for service in &new.service {
         let before = old.service.iter().find(|other| name(other) == name(service));
+        let before = before.or_else(|| old.service.iter().find(|it| it.shares_port(service)));
         lines.extend(before.into_iter().flat_map(|old| service.effects_on_choices(old)));
         let now = service.written_backends();
         if let Some(before) = before.map(ServiceConfig::written_backends).filter(|it| *it != now) {

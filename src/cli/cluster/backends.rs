@@ -5,10 +5,11 @@ use crate::cli::target::{TargetOptions, TenantOption};
 use crate::cli::{CommandResult, to_json};
 use clap::Args;
 use nearstate_control::{BackendsReport, ClusterClient, ServiceStatus};
+use nearstate_nf_node::config::chain::BackendEnd;
 use nearstate_store::host::clock::wall_ms;
 use nearstate_text::{Align, TextTable, counted, span};
 use std::error::Error;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Pause between two looks at backends that drain.
@@ -20,9 +21,9 @@ const DRAIN_PAUSE: Duration = Duration::from_millis(500);
     no new ones. Exit code 1 if a listed service has no backend that is up and has a weight, or if \
     the owner of a shard does not answer.")]
 pub(in crate::cli) struct BackendsArgs {
-    /// Show only the services or backends with this IP or IP:PORT
-    #[arg(value_parser = Selection::parse)]
-    address: Option<Selection>,
+    /// Show only the services or backends with this IP, IP:PORT or name
+    #[arg(value_parser = selection)]
+    address: Option<BackendEnd>,
     #[command(flatten)]
     target: TargetOptions,
     #[command(flatten)]
@@ -35,24 +36,37 @@ pub(in crate::cli) struct BackendsArgs {
     json: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum Selection {
-    Host(IpAddr),
-    Endpoint(SocketAddr),
+/// Reads a host or a name, with a port or the list of a service.
+fn selection(text: &str) -> Result<BackendEnd, &'static str> {
+    let first = text.split([',', '-']).next().unwrap_or_default();
+    let found = text.parse().map(BackendEnd::Address);
+    let found = found.or_else(|_| first.parse().map(BackendEnd::Endpoint));
+    found.or_else(|_| text.parse()).map_err(|_| "write an IP address, or IP:PORT, or a name")
 }
 
-impl Selection {
-    fn parse(text: &str) -> Result<Self, &'static str> {
-        let found = text.parse().map(Self::Host).or_else(|_| text.parse().map(Self::Endpoint));
-        found.map_err(|_| "write an IP address, or IP:PORT")
-    }
+/// Whether an address such as `192.0.2.1:80,8000-8099` has a port.
+fn has_port(full_address: &str, port: u16) -> bool {
+    full_address.rsplit(':').take(1).flat_map(|list| list.split(',')).any(|range| {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        (first.parse().ok()..=last.parse().ok()).contains(&Some(port))
+    })
+}
 
-    fn contains(self, other: SocketAddr) -> bool {
-        match self {
-            Self::Host(host) => host == other.ip(),
-            Self::Endpoint(endpoint) => endpoint == other,
+/// Keeps the selected backends of a service. Returns whether to show it.
+fn narrow(service: &mut ServiceStatus, selection: &BackendEnd) -> bool {
+    let selects = |end: SocketAddr, has_all: bool, name: Option<&String>| match selection {
+        BackendEnd::Address(host) => *host == end.ip(),
+        BackendEnd::Endpoint(it) if has_all => {
+            it.ip() == end.ip() && has_port(&service.full_address, it.port())
         }
-    }
+        BackendEnd::Endpoint(it) => *it == end,
+        BackendEnd::Name { host, .. } => name == Some(host),
+    };
+    let is_named = selects(service.address, true, None);
+    service
+        .backends
+        .retain(|it| is_named || selects(it.endpoint, service.keeps_port, it.name.as_ref()));
+    is_named || !service.backends.is_empty()
 }
 
 /// Runs the command.
@@ -81,12 +95,8 @@ async fn selected(
     args: &BackendsArgs,
 ) -> Result<BackendsReport, Box<dyn Error>> {
     let mut report = args.tenant.of(client.clone()).await?.backends().await?;
-    let Some(selection) = args.address else { return Ok(report) };
-    report.services.retain_mut(|service| {
-        let is_named = selection.contains(service.address);
-        service.backends.retain(|backend| is_named || selection.contains(backend.endpoint));
-        is_named || !service.backends.is_empty()
-    });
+    let Some(selection) = &args.address else { return Ok(report) };
+    report.services.retain_mut(|service| narrow(service, selection));
     if report.services.is_empty() {
         return Err("no service or backend has this address; `nearstate backends` lists all".into());
     }

@@ -82,7 +82,7 @@ pub(in crate::cli) struct AddArgs {
 fn seconds(text: &str) -> Result<u32, &'static str> {
     let of_unit = || humantime::parse_duration(text).ok()?.as_secs().try_into().ok();
     let found = text.parse().ok().or_else(of_unit);
-    found.filter(|it| *it > 0).ok_or("write a time from 1s on, such as 90, 10m or 7d")
+    found.filter(|it| *it > 0).ok_or("write a time from 1s to 136y, such as 90, 10m or 7d")
 }
 
 /// The options of `nearstate sets test`.
@@ -196,7 +196,7 @@ async fn remove(ElementArgs { set, elements, how }: &ElementArgs) -> CommandResu
         let report = client.change_timed(&set.name, &order).await?;
         change.remove = client.lasting_among(&set.name, elements).await?;
         if change.remove.is_empty() {
-            print_timed_change(&set.query, &order, &report, "removed");
+            print_timed_change(&set.query, &order, &report, "the set has none of them now");
             return Ok(ExitCode::SUCCESS);
         }
     }
@@ -205,6 +205,9 @@ async fn remove(ElementArgs { set, elements, how }: &ElementArgs) -> CommandResu
 
 fn print_timed_change(query: &Query, order: &TimedOrder, report: &TimedReport, done: &str) {
     query.print(report, |report| {
+        for element in &report.excepted {
+            println!("WARNING: the set's `except` overrules {element}: see its settings");
+        }
         if order.dry_run {
             return println!("the change is valid; nothing was changed");
         }

@@ -232,6 +232,7 @@ const POOL: &str = "[chain]
     [[chain.set]]
     name = 'banned'
     timeout_s = '1h'
+    except = ['10.9.9.9']
     [[chain.set]]
     name = 'clients'
     url = 'http://web.test:81/list'
@@ -282,7 +283,9 @@ fn backends_follow_their_name_and_sets_their_feeds_also_without_the_first_node()
     site.start_nodes(POOL);
     site.until_status(|_| true);
     let [kept, ended] = [site.connect(), site.connect()];
-    site.until_said("backends", "10.0.0.21 (web.test) unchecked 1 2 of 2");
+    for selection in ["web.test", "10.0.0.80:80", "10.0.0.21:80"] {
+        site.until_said(&format!("backends {selection}"), "(web.test) unchecked 1 2 of 2");
+    }
     assert!(!site.rig.attempt(CLIENT, "curl -sm 0.5 http://10.0.0.80").0);
     // No packet returns the unit of this connection.
     site.until_said(&format!("end tcp {} 10.0.0.80:80", ended.local_addr().unwrap()), "ended");
@@ -300,6 +303,7 @@ fn backends_follow_their_name_and_sets_their_feeds_also_without_the_first_node()
     site.until_said("sets add banned 10.0.0.0/24 --timeout 1", "1 element added");
     drop(site.connect());
     site.until_said("sets add banned 10.0.0.8 --and-open-flows", "0 denied flows ended");
+    site.until_said("sets add banned 10.9.9.9", "`except` overrules 10.9.9.9");
     [kept, moved].iter().for_each(ask_nginx);
     site.until_said("backends 10.0.0.21", "no service or backend has this address");
     site.until_said("config show --json", "\"version\": 1");

@@ -4,10 +4,11 @@ use crate::blocking::blocking;
 use crate::client::{ClusterClient, To};
 use crate::cluster::settings::SettingsError;
 use nearstate_nf_node::config::chain::SetConfig;
-use nearstate_nf_node::config::feeds::FeedId;
 use nearstate_nf_node::config::feeds::timed::{self, TimedChange};
+use nearstate_nf_node::config::feeds::{FeedId, prefix_of};
 use nearstate_nf_node::service::feeds::{FeedQuestion, TIMED_MAX};
 use nearstate_placement::messages::pages::PageCopy;
+use nearstate_store::host::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use utoipa::ToSchema;
@@ -58,6 +59,8 @@ pub struct TimedReport {
     pub added: usize,
     /// Their time.
     pub timeout_s: u32,
+    /// Those of them that the set's `except` overrules, in whole or in part.
+    pub excepted: Vec<String>,
     /// The number of open flows that were ended.
     pub ended_flows: usize,
     /// Whether all nodes use the change already, and all have ended their flows.
@@ -75,6 +78,14 @@ fn steps_of(removed: &[String], added: &[String], timeout_s: u32) -> Vec<TimedCh
     let removed = Vec::from_iter(removed.iter().filter(|it| !returning.contains(it)).cloned());
     let removals = removed.chunks(TIMED_MAX).map(|some| step(some, &[]));
     removals.chain(added.chunks(TIMED_MAX).map(|some| step(&[], some))).collect()
+}
+
+fn excepted_among(set: &SetConfig, added: &[String]) -> Result<Vec<String>, SettingsError> {
+    let mut exceptions = set.clone();
+    exceptions.elements = core::mem::take(&mut exceptions.except);
+    exceptions.file = None;
+    let exceptions = exceptions.content().map_err(SettingsError::Set)?;
+    Ok(added.iter().filter(|it| exceptions.overlaps(it)).cloned().collect())
 }
 
 impl ClusterClient {
@@ -96,7 +107,7 @@ impl ClusterClient {
         let mut set = self.set_table(name).await?;
         set.timeout_s = 0;
         let lasting = self.with_content(0, set).await?.content;
-        let mut all = timed::parse(elements).map_err(SettingsError::Set)?;
+        let mut all = timed::parse(elements).map_err(SettingsError::Timed)?;
         all.retain(|element| lasting.overlaps(element));
         Ok(all)
     }
@@ -125,11 +136,19 @@ impl ClusterClient {
         Ok(blocking(list).await)
     }
 
+    /// A node checks only one step, and the steps before a refused one would stay.
+    async fn check_room(&self, set: &SetConfig, whole: TimedChange) -> Result<(), SettingsError> {
+        let id = FeedId::of_timed(self.mark(), set);
+        let pages = self.pages(PageCopy::new(&prefix_of(id.tenant))).await?;
+        let planned = blocking(move || whole.changes(&id, &pages, wall_ms())).await;
+        planned.map(drop).map_err(SettingsError::Timed)
+    }
+
     /// Changes the timed elements of a set, without a version of the settings.
     ///
     /// # Errors
     /// If an element is wrong, the set is full or has no `timeout_s`, or no node answers. A part
-    /// of the change may have taken effect.
+    /// of the change may have taken effect if nodes fail, or others fill the set meanwhile.
     pub async fn change_timed(
         &self,
         name: &str,
@@ -139,16 +158,25 @@ impl ClusterClient {
         let timeout_s = order.timeout_s.unwrap_or(set.timeout_s);
         if set.timeout_s == 0 || timeout_s == 0 {
             let why = "timed elements need `timeout_s` in the set's table, and at least 1 s";
-            return Err(SettingsError::Set(why.to_owned()));
+            return Err(SettingsError::Timed(why.to_owned()));
         }
-        let removed = timed::parse(&order.remove).map_err(SettingsError::Set)?;
-        let added = timed::parse(&order.add).map_err(SettingsError::Set)?;
-        let mut report =
-            TimedReport { added: added.len(), timeout_s, ended_flows: 0, is_complete: true };
+        let removed = timed::parse(&order.remove).map_err(SettingsError::Timed)?;
+        let added = timed::parse(&order.add).map_err(SettingsError::Timed)?;
+        let mut report = TimedReport {
+            added: added.len(),
+            timeout_s,
+            excepted: excepted_among(&set, &added)?,
+            ended_flows: 0,
+            is_complete: true,
+        };
+        let steps = steps_of(&removed, &added, timeout_s);
+        if order.dry_run || steps.len() > 1 {
+            let whole = TimedChange { remove: removed.clone(), add: added, timeout_s };
+            self.check_room(&set, whole).await?;
+        }
         if order.dry_run {
             return Ok(report);
         }
-        let steps = steps_of(&removed, &added, timeout_s);
         for (left, change) in (0..steps.len()).rev().zip(steps) {
             let question =
                 FeedQuestion::ChangeTimed { set: set.name.clone(), change, waits: left == 0 };

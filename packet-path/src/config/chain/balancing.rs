@@ -291,6 +291,9 @@ impl ServiceConfig {
         let ports = (self.ports != old.ports).then(|| {
             format!("ports of {address}: {}; flows of removed ones are cut", self.written_address())
         });
-        ports.into_iter().chain(method).chain(check).chain(others)
+        let first = (*address != old.address).then(|| {
+            format!("WARNING: {address} is another first port: limits and verdicts start anew")
+        });
+        ports.into_iter().chain(first).chain(method).chain(check).chain(others)
     }
 }

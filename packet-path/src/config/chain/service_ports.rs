@@ -21,6 +21,13 @@ impl ServiceConfig {
         self.ranges_at(self.address, true)
     }
 
+    /// Whether clients reach both services at one endpoint.
+    pub(crate) fn shares_port(&self, other: &Self) -> bool {
+        let holds = |one: EndRange, other: EndRange| one.holds(other.protocol, &other.first);
+        self.address.ip() == other.address.ip()
+            && self.ranges().any(|own| other.ranges().any(|it| holds(own, it) || holds(it, own)))
+    }
+
     /// Returns the endpoints at which a backend gets flows.
     pub(crate) fn ranges_of(&self, backend: &BackendConfig) -> impl Iterator<Item = EndRange> {
         self.ranges_at(backend.endpoint, self.keeps_port)

@@ -108,8 +108,11 @@ impl TryFrom<String> for BackendEnd {
         }
         let has_port = text.contains(':');
         match if has_port { &text } else { &with_port }.to_ascii_lowercase().parse() {
-            Ok(HostName { host, port }) => Ok(Self::Name { host, port: has_port.then_some(port) }),
-            Err(_) => Err(format!(
+            // To HAProxy a sign means an offset.
+            Ok(HostName { host, port }) if !text.contains('+') => {
+                Ok(Self::Name { host, port: has_port.then_some(port) })
+            }
+            _ => Err(format!(
                 "{text:?} is no backend: write \"10.0.0.5:80\", \"[2001:db8::5]:80\" or \
                  \"web.example.com:80\", or leave the port out to keep that of the service"
             )),

@@ -51,6 +51,11 @@ impl Download {
         let text = text.trim_start_matches('\u{feff}');
         let mut set = SetBuilder::of_addresses();
         match text.trim_start().chars().next() {
+            _ if body.contains(&0) => {
+                return Err(
+                    "the answer is compressed or binary: use the URL of plain text".to_owned()
+                );
+            }
             Some('<') => return Err("the answer is a web page, and no list".to_owned()),
             _ if !paths.is_empty() => include_json(&mut set, text, paths)?,
             Some('{' | '[') => return Err("the answer is JSON: set `json_path`".to_owned()),
@@ -111,13 +116,19 @@ fn include_json(set: &mut SetBuilder, text: &str, paths: &[JsonPath]) -> Result<
         Ok(text) => text.iter().flat_map(|it| it.lines()).try_for_each(|line| set.include(line)),
         Err(_) => Err("`json_path` selects a value that is no text".to_owned()),
     };
+    let mut selects = vec![false; paths.len()];
     for root in serde_json::Deserializer::from_str(text).into_iter::<&RawValue>() {
         let root = root.map_err(|error| format!("the answer is no JSON: {error}"))?;
         let mut fault = None;
-        for path in paths {
-            path.select(root, &mut |value| fault = fault.take().or_else(|| include(value).err()));
+        for (path, selects) in paths.iter().zip(&mut selects) {
+            path.select(root, &mut |value| {
+                *selects = true;
+                fault = fault.take().or_else(|| include(value).err());
+            });
         }
         fault.map_or(Ok(()), Err)?;
     }
-    Ok(())
+    // The publisher may have renamed a field, and the rest alone would be a wrong list.
+    let idle = selects.iter().position(|it| !it).filter(|_| paths.len() > 1);
+    idle.map_or(Ok(()), |at| Err(format!("path {} of `json_path` selects no element", at + 1)))
 }

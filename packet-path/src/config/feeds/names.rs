@@ -85,9 +85,20 @@ pub fn problem(
         let serving = Addresses::read(&id, pages).serving;
         let fitting = serving.iter().filter(|it| used.contains(it)).count();
         (fitting < serving.len()).then(|| {
-            format!("only {fitting} of its {} addresses fit the limits of backends", serving.len())
+            format!(
+                "only {fitting} of its {} addresses fit: the chain has too many backends",
+                serving.len()
+            )
         })
     })
+}
+
+struct Wanted {
+    /// The position of the service.
+    at: usize,
+    /// The position among the addresses of its name.
+    rank: usize,
+    backend: BackendConfig,
 }
 
 pub(super) fn add_backends(chain: &mut ChainConfig, pages: &Pages, tenant: TenantId) {
@@ -103,12 +114,22 @@ pub(super) fn add_backends(chain: &mut ChainConfig, pages: &Pages, tenant: Tenan
         service.backends.retain(|it| it.of_name.is_none());
         for name in &service.named_backends {
             let known = Addresses::read(&FeedId::of_name(tenant, service, name), pages);
-            wanted.extend(backends_of(service, name, known).map(|backend| (at, backend)));
+            wanted.extend(
+                backends_of(service, name, known).enumerate().map(|(rank, backend)| Wanted {
+                    at,
+                    rank,
+                    backend,
+                }),
+            );
         }
     }
-    // Where room is short, or two names have one address, backends with new flows come first.
-    wanted.sort_by_key(|(_, it)| (it.weight == 0, it.backup));
-    for (at, backend) in wanted {
+    // Of two names with one address, that which gives it new flows counts.
+    wanted.sort_by_key(|it| (it.backend.weight == 0, it.backend.backup));
+    let mut seen = BTreeSet::new();
+    wanted.retain(|it| seen.insert((it.at, it.backend.endpoint)));
+    // The names take turns, so that a large answer cannot displace a small one.
+    wanted.sort_by_key(|it| it.rank);
+    for Wanted { at, backend, .. } in wanted {
         if is_usable(backend.endpoint.ip(), &own) && is_free(services, at, backend.endpoint) {
             services[at].backends.push(backend);
             if !room.has(services) {

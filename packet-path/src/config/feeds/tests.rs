@@ -6,7 +6,7 @@ use super::timed::TimedChange;
 use super::*;
 use crate::chain::Chain;
 use crate::config::cluster_document::ClusterDocument;
-use crate::config::settings_change::keeps_decisions;
+use crate::config::settings_change::{effects, keeps_decisions};
 use core::net::{IpAddr, Ipv4Addr};
 use std::collections::BTreeSet;
 
@@ -74,6 +74,7 @@ fn lists_are_read_as_text_or_by_a_path() {
         (json, "$.all", "`json_path` selects a value that is no text"),
         (json, "$.none", "`json_path` selects no element"),
         (json, "", "the answer is JSON: set `json_path`"),
+        ("\x1f\0", "", "the answer is compressed or binary: use the URL of plain text"),
         ("# nothing\n", "", "the answer has no element"),
         ("<html>10.0.0.1", "", "the answer is a web page, and no list"),
         ("10.0.0.1\n80", "", "line 2: the set has addresses, so '80' needs a set of ports"),
@@ -85,6 +86,8 @@ fn lists_are_read_as_text_or_by_a_path() {
         });
         assert_eq!(found.unwrap_or_else(|why| why), expected);
     }
+    let renamed = ["$.v4", "$.v6"].map(|it| JsonPath::parse(it).unwrap());
+    assert!(Download::read(json.as_bytes(), &renamed).unwrap_err().contains("path 2"));
     for wrong in ["v4", "$..a", "$[0]", "$.a[", "$[?@.a != 1]", "$['a]", "$.a.a.a.a.a.a.a.a.a"] {
         assert_eq!(JsonPath::parse(wrong), None, "{wrong}");
     }
@@ -163,7 +166,7 @@ fn unusable_addresses_are_left_out() {
     let unusable = ["192.0.2.1", "10.0.0.1", "10.0.0.2", "0.0.0.0", "224.0.0.1", "::1"];
     let serving = unusable.iter().map(|it| it.parse().unwrap()).chain(hosts(0, 1000)).collect();
     let answer = Addresses { serving, ..Addresses::default() };
-    for (tenant, room, of_first) in [(OWN, 1024, 1000), (TenantId(1), 128, 127)] {
+    for (tenant, room, of_first) in [(OWN, 1024, 511), (TenantId(1), 128, 63)] {
         let (service, name) = written.names().next().unwrap();
         let mut pages = Pages::default();
         let change = answer.writing(&FeedId::of_name(tenant, service, name), &pages);
@@ -175,5 +178,26 @@ fn unusable_addresses_are_left_out() {
         assert_eq!((service.backends.len(), service.backends[of_first].of_name), (room, None));
         assert!(problem(&pages, tenant, service, name).unwrap().contains("of its 1006 addresses"));
         assert_eq!(ClusterDocument::text_of(&fed), ClusterDocument::text_of(&written));
+    }
+}
+
+#[test]
+fn an_offset_is_no_port_of_a_name() {
+    let read = |text: &str| text.parse::<crate::config::chain::BackendEnd>().is_ok();
+    assert_eq!(["a:1", "a:+1", "a:-1"].map(read), [true, false, false]);
+}
+
+#[test]
+fn a_change_warns_of_what_feeds_and_limits_lose() {
+    let with = |keys: &str, ports: &str| {
+        chain(&format!(
+            "set = [{{ name = 'a'{keys} }}]\n[[chain.load_balancer.service]]\nprotocol = 'tcp'\n\
+         address = '192.0.2.1:{ports}'\nbackends = []"
+        ))
+    };
+    let old = with(", url = 'http://a/', timeout_s = 9", "80-89");
+    let said = effects(&old, &with("", "81-89")).unwrap().join("\n");
+    for words in ["loses its timed", "loses its download", "start anew", "keep their backends"] {
+        assert!(said.contains(words), "{said}");
     }
 }

@@ -85,7 +85,7 @@ pub(crate) fn read_prepared<T: DeserializeOwned, U>(
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let parsed = DeTable::parse(text).map_err(|error| words::of_syntax(text, &error))?;
     let span = parsed.span();
-    let mut document = with_usual_names(parsed.into_inner(), text, tables)?;
+    let mut document = with_usual_names(parsed.into_inner(), "", text, tables)?;
     let taken = prepare(&mut document);
     let document = toml::Spanned::new(span, document);
     let read = T::deserialize(Deserializer::from(document.clone()))
@@ -117,7 +117,7 @@ pub(crate) fn read_table<T: DeserializeOwned>(table: toml::Table) -> Result<T, W
 pub fn line_of(text: &str, path: &str, tables: &[&[Table]]) -> Option<usize> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let document = DeTable::parse(text).ok()?.into_inner();
-    let document = with_usual_names(document, text, tables).ok()?;
+    let document = with_usual_names(document, "", text, tables).ok()?;
     let mut keys = path.split('.');
     let (key, mut value) = document.get_key_value(keys.next()?)?;
     let mut at = key.span().start;
@@ -143,16 +143,18 @@ pub fn line_of(text: &str, path: &str, tables: &[&[Table]]) -> Option<usize> {
 /// Replaces the spelling of keys by the one that the program uses.
 fn with_usual_names<'i>(
     table: DeTable<'i>,
+    path: &str,
     text: &str,
     tables: &[&[Table]],
 ) -> Result<DeTable<'i>, TextError> {
     let mut renamed = DeTable::new();
     for (mut key, mut value) in table {
-        if let Some(usual) = tables::usual_name(tables, key.get_ref()) {
+        if let Some(usual) = tables::usual_name(tables, path, key.get_ref()) {
             *key.get_mut() = usual.into();
         }
-        rename_below(value.get_mut(), text, tables)?;
         let name = key.get_ref().clone();
+        let below = format!("{path}.{name}");
+        rename_below(value.get_mut(), below.trim_start_matches('.'), text, tables)?;
         let span = key.span();
         if renamed.insert(key, value).is_some() {
             let message = format!("`{name}` is set twice, once with dashes: remove one");
@@ -162,14 +164,19 @@ fn with_usual_names<'i>(
     Ok(renamed)
 }
 
-fn rename_below(value: &mut DeValue<'_>, text: &str, tables: &[&[Table]]) -> Result<(), TextError> {
+fn rename_below(
+    value: &mut DeValue<'_>,
+    path: &str,
+    text: &str,
+    tables: &[&[Table]],
+) -> Result<(), TextError> {
     match value {
         DeValue::Table(table) => {
-            *table = with_usual_names(core::mem::take(table), text, tables)?;
+            *table = with_usual_names(core::mem::take(table), path, text, tables)?;
             Ok(())
         }
         DeValue::Array(array) => {
-            array.iter_mut().try_for_each(|value| rename_below(value.get_mut(), text, tables))
+            array.iter_mut().try_for_each(|value| rename_below(value.get_mut(), path, text, tables))
         }
         _ => Ok(()),
     }

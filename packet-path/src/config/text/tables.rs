@@ -293,13 +293,16 @@ pub(super) fn example(key: &str) -> Option<&'static str> {
 }
 
 /// Returns the standard spelling of a key that has dashes instead of underscores, or the reverse.
-pub(super) fn usual_name(tables: &[&[Table]], key: &str) -> Option<&'static str> {
+///
+/// Tables may spell one key differently, so the one with the most similar path decides.
+pub(super) fn usual_name(tables: &[&[Table]], table: &str, key: &str) -> Option<&'static str> {
     let alike = |known: &&&str| {
         let same = |(a, b): (u8, u8)| a == b || matches!((a, b), (b'-', b'_') | (b'_', b'-'));
         known.len() == key.len() && known.bytes().zip(key.bytes()).all(same)
     };
-    let known = all(tables).flat_map(|(_, keys)| keys.iter());
-    known.filter(alike).copied().next()
+    let known = all(tables).filter_map(|(path, keys)| Some((*path, *keys.iter().find(alike)?)));
+    let is_apart = |path: &str| path.starts_with("chain") != table.starts_with("chain");
+    known.min_by_key(|(path, _)| (*path != table, is_apart(path))).map(|(_, key)| key)
 }
 
 /// Iterates over the tables of all lists.

@@ -178,3 +178,17 @@ fn the_tables_contain_every_key_of_the_parser() {
         assert_eq!(expected, keys_of_reader(table), "[{table}]");
     }
 }
+
+#[test]
+fn each_table_has_its_own_spelling_of_a_key() {
+    let lists = [NODE_TABLES, CHAIN_TABLES];
+    for (path, keys) in tables::all(&lists) {
+        for key in *keys {
+            assert_eq!(tables::usual_name(&lists, path, &key.replace('_', "-")), Some(*key));
+        }
+    }
+    let text = format!(
+        "{GOOD}[chain.dns]\ninterval_s = 7\n[router.inside.advertisements]\ninterval_s = 7"
+    );
+    assert_eq!(read::<NodeConfig>(&text, &lists).unwrap().chain.dns.unwrap().interval_s, 7);
+}

@@ -106,7 +106,7 @@ fn quoted_after<'a>(message: &'a str, words: &str) -> Option<&'a str> {
 fn misplaced(table: &str, key: &str, known: Vec<&str>, tables: &[&[Table]]) -> String {
     let here =
         if table.is_empty() { "the top of the file".to_owned() } else { format!("[{table}]") };
-    let usual = tables::usual_name(tables, key).unwrap_or(key);
+    let usual = tables::usual_name(tables, table, key).unwrap_or(key);
     let full = |(path, _): &&Table| path.rsplit('.').next() == Some(usual) && *path != usual;
     if let Some((path, _)) = tables::all(tables).find(full).filter(|_| table.is_empty()) {
         return format!("`{key}` is a table of another one: write [{path}]");

@@ -70,6 +70,10 @@ pub(super) fn add(site: &mut Site) {
         let line = format!("POST /v1/tenants/{}/sets/banned/timed", items::tenant(tenant));
         assert_eq!(site.send(&line, &json!({ "add": [items::prefix(tenant)] }))["added"], 1);
     }
+    let too_many = Vec::from_iter((0..15_000).map(items::prefix)).join(" ");
+    let words = format!("sets add banned --tenant {} {too_many}", items::tenant(1));
+    // None of them may stay.
+    site.run_with_code(&words, 1);
     in_force(site);
     assert_eq!(site.json("config show")["version"], version);
 }

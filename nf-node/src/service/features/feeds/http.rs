@@ -3,6 +3,7 @@
 use super::dns::Resolver;
 use crate::config::feeds::Url;
 use crate::service::features::sockets::{Networks, Stream, exchange_http};
+use crate::service::messages::backends::ProbeFailure;
 use crate::service::state::node_state::RELEASE;
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
@@ -123,6 +124,7 @@ async fn connect(resolver: &Resolver, url: &Url) -> Result<Box<dyn Stream>, Stri
                     .await
                 {
                     Ok(Ok(stream)) => return Ok(stream),
+                    Ok(Err(ProbeFailure::NoRoute)) => "no route leads to it".to_owned(),
                     Ok(Err(failure)) => failure.to_string(),
                     Err(_) => "no answer".to_owned(),
                 };
@@ -148,7 +150,13 @@ async fn secure(stream: Box<dyn Stream>, host: &str) -> Result<Box<dyn Stream>, 
         .with_no_client_auth();
     let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
     let secured = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
-    Ok(Box::new(secured.map_err(|error| error.to_string())?))
+    let explain = |error: std::io::Error| match error.get_ref().and_then(|it| it.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(_)) => {
+            format!("{error}; the server needs one for its name from an authority of the node")
+        }
+        _ => error.to_string(),
+    };
+    Ok(Box::new(secured.map_err(explain)?))
 }
 
 async fn read(

@@ -13,6 +13,8 @@ use nearstate_store::host::world;
 
 /// Tries of a change while other nodes change the same pages.
 const TRIES_MAX: usize = 32;
+/// Most elements of a change that the log names.
+const LOGGED_MAX: usize = 8;
 /// Most bytes that the expiry of one set adds to the log in a second.
 const BYTES_PER_S_MAX: usize = 256 << 10;
 
@@ -25,7 +27,13 @@ pub(super) async fn change_set(
     // The client has checked the set, so this node only lacks the newest settings.
     let set = tenant.config.sets.iter().find(|it| it.is_named(name) && it.timeout_s > 0);
     let set = set.ok_or_else(|| Refusal::for_now("this node has no such set with `timeout_s`"))?;
-    apply(node, &FeedId::of_timed(tenant.mark(), set), &change).await.map(drop)
+    apply(node, &FeedId::of_timed(tenant.mark(), set), &change).await?;
+    let [added, removed] = [&change.add, &change.remove].map(|all| match all.len() {
+        ..=LOGGED_MAX => format!("{all:?}"),
+        count => format!("{count} elements"),
+    });
+    tracing::info!(tenant = %tenant.name, set = %set.name, %added, %removed, "timed elements change");
+    Ok(())
 }
 
 /// Returns the bytes that it has written.
