@@ -121,7 +121,7 @@ impl Script for Fed {
             {
                 self.send(hosts, Step { talk, number: number + 1 });
             }
-            Fate::Rejected("service-down") | Fate::Dropped("backends-full" | "rule-denied")
+            Fate::Rejected("service-down") | Fate::Dropped("backends-full" | "no-state")
                 if number == 0 => {}
             // The run has no end unless the node catches up.
             Fate::Dropped("backend-down" | "no-state") => self.send(hosts, verdict.step),

@@ -130,8 +130,9 @@ fn a_feed_empties_the_flow_caches_only_if_known_flows_depend_on_it() {
     let mut pages = Pages::default();
     while store(&mut pages, &Download::read(b"10.0.0.1", &[]).unwrap()) {}
     for (selector, keeps) in [("any", true), ("any from @Listed", false)] {
-        let mut old =
-            chain(&format!("firewall.limit = [{{ name = 'l', match = 'in {selector}' }}]"));
+        let mut old = chain(&format!(
+            "firewall.limit = [{{ name = 'l', match = 'in {selector}', per = 'source', rate = 9 }}]"
+        ));
         old.sets.push(set());
         let mut new = old.clone();
         new.feed(&pages, OWN);

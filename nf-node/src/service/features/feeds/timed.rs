@@ -32,7 +32,7 @@ pub(super) async fn change_set(
         ..=LOGGED_MAX => format!("{all:?}"),
         count => format!("{count} elements"),
     });
-    tracing::info!(tenant = %tenant.name, set = %set.name, %added, %removed, "timed elements change");
+    tracing::info!(tenant = %tenant.name, set = %set.name, %added, %removed, "a timed change");
     Ok(())
 }
 
