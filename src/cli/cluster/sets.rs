@@ -206,7 +206,7 @@ async fn remove(ElementArgs { set, elements, how }: &ElementArgs) -> CommandResu
 fn print_timed_change(query: &Query, order: &TimedOrder, report: &TimedReport, done: &str) {
     query.print(report, |report| {
         for element in &report.excepted {
-            println!("WARNING: the set's `except` overrules {element}: see its settings");
+            println!("WARNING: the set's `except` overrules {element}, or a part of it");
         }
         if order.dry_run {
             return println!("the change is valid; nothing was changed");
