@@ -66,14 +66,14 @@ pub(super) fn add(site: &mut Site) {
     assert_eq!(site.send("POST /v1/sets/banned/timed", &order)["added"], site.size.prefixes);
     site.until("sets add banned 60.0.0.1 --timeout 1s", |it| it["is_complete"] == true);
     site.until("sets test banned 60.0.0.1", |it| it["contains"] == false);
-    for tenant in 1..=site.size.tenants {
+    for &tenant in site.tenant_flows.keys() {
         let line = format!("POST /v1/tenants/{}/sets/banned/timed", items::tenant(tenant));
         assert_eq!(site.send(&line, &json!({ "add": [items::prefix(tenant)] }))["added"], 1);
     }
     let too_many = Vec::from_iter((0..15_000).map(items::prefix)).join(" ");
     let words = format!("sets add banned --tenant {} {too_many}", items::tenant(1));
     // None of them may stay.
-    site.run_with_code(&words, 1);
+    assert!(site.attempt(&words).errors.contains("timed elements"));
     in_force(site);
     assert_eq!(site.json("config show")["version"], version);
 }
