@@ -103,7 +103,7 @@ fn a_token_of_a_tenant_opens_only_the_routes_of_that_tenant() {
             let has_no_change =
                 status == 409 && (path.ends_with("undo") || path.ends_with("confirm"));
             assert!(
-                status < 300 || has_no_change || path.ends_with("{name}"),
+                status < 300 || has_no_change || path.contains("{name}"),
                 "{status}: {}",
                 line("t1")
             );

@@ -129,14 +129,14 @@ fn timed_elements_expire_are_renewed_and_lose_parts() {
 fn a_feed_empties_the_flow_caches_only_if_known_flows_depend_on_it() {
     let mut pages = Pages::default();
     while store(&mut pages, &Download::read(b"10.0.0.1", &[]).unwrap()) {}
-    for (selector, keeps) in [("any", true), ("any from @Listed", false)] {
+    for (selector, keeps) in [("any", true), ("any from @Crawlers", false)] {
         let mut old = chain(&format!(
             "firewall.limit = [{{ name = 'l', match = 'in {selector}', per = 'source', rate = 9 }}]"
         ));
         old.sets.push(set());
         let mut new = old.clone();
         new.feed(&pages, OWN);
-        [&mut old, &mut new].into_iter().for_each(|it| it.sets[0].name = "listed".into());
+        [&mut old, &mut new].into_iter().for_each(|it| it.sets[0].name = "crawlers".into());
         assert_eq!(keeps_decisions(&old, &new), keeps);
     }
 }
