@@ -95,6 +95,7 @@ fn a_token_of_a_tenant_opens_only_the_routes_of_that_tenant() {
             let body = match path.rsplit('/').next().unwrap() {
                 "tokens" => json!({ "name": "a", "role": "reader", "lifetime_s": 60 }),
                 "logins" => json!({ "name": "a", "role": "reader" }),
+                "timed" => json!({ "add": ["192.0.2.9"] }),
                 _ => json!({ "document": file(1) }),
             };
             let [other, none] = ["t2", "t9"].map(|it| own.send(&line(it), &body).json(404));
