@@ -205,8 +205,10 @@ fn log_status_and_join_errors_report_the_loss_of_a_majority() {
     assert_eq!(status.status.code(), Some(1));
     let status = String::from_utf8(status.stdout).unwrap();
     assert!(status.contains("No majority of shard-0"), "{status}");
-    let silent = |name: &str| status.lines().any(|l| l.starts_with(name) && l.contains("silent"));
-    assert!(silent("n2 (id 2)") && silent("n3 (id 3)"), "{status}");
+    let is = |name, state| status.lines().any(|l| l.starts_with(name) && l.contains(state));
+    // Between the kills a majority may still suspect the first.
+    assert!(is("n2 (id 2)", "silent") || is("n2 (id 2)", "suspected"), "{status}");
+    assert!(is("n3 (id 3)", "silent"), "{status}");
     let mut lines = log.lines().map(Result::unwrap);
     assert!(
         lines.any(|line| line.contains("WARN") && line.contains("these shards have no leader"))
