@@ -89,8 +89,11 @@ pub fn keeps_decisions(old: &ChainConfig, new: &ChainConfig) -> bool {
         let limits = chain.firewall.as_ref().map(|it| &it.limits).filter(|it| !it.is_empty());
         let matter = limits.is_some() || !chain.extensions.is_empty();
         // Feeds change often, so they count only where these tables name their set.
-        let tables = text(&(limits, &chain.extensions)).to_ascii_lowercase();
-        let is_named = |set: &SetConfig| tables.contains(&set.name.to_ascii_lowercase());
+        let mut texts = chain.extensions.texts();
+        texts.extend(limits.into_iter().flatten().map(|limit| limit.selector.as_str()));
+        let ends_name = |it: char| !it.is_alphanumeric() && !"-_.".contains(it);
+        let words = texts.iter().flat_map(|it| it.split(ends_name));
+        let is_named = |set: &SetConfig| words.clone().any(|word| set.is_named(word));
         let sets = chain.sets.iter().filter(|it| matter && (!it.has_feed() || is_named(it)));
         ChainConfig {
             firewall,

@@ -40,7 +40,6 @@ pub struct SetSummary {
     /// The path from which its file was read.
     pub file: Option<String>,
     /// What changes in it without a version of the settings.
-    #[serde(flatten)]
     pub feeds: SetFeeds,
 }
 

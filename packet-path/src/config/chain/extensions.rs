@@ -53,6 +53,18 @@ impl Extensions {
         self.tables.get(&name.replace('-', "_"))
     }
 
+    /// Returns the texts among the values of all tables.
+    pub(crate) fn texts(&self) -> Vec<&str> {
+        let mut texts = Vec::new();
+        let mut unread = Vec::from_iter(self.tables.values().flat_map(Table::values));
+        while let Some(value) = unread.pop() {
+            texts.extend(value.as_str());
+            unread.extend(value.as_array().into_iter().flatten());
+            unread.extend(value.as_table().into_iter().flat_map(Table::values));
+        }
+        texts
+    }
+
     /// Returns the files that the tables name.
     pub(crate) fn files(&self) -> impl Iterator<Item = &SettingsFile> {
         self.files.iter().map(|named| &named.file)

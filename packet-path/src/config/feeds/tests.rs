@@ -129,7 +129,7 @@ fn timed_elements_expire_are_renewed_and_lose_parts() {
 fn a_feed_empties_the_flow_caches_only_if_known_flows_depend_on_it() {
     let mut pages = Pages::default();
     while store(&mut pages, &Download::read(b"10.0.0.1", &[]).unwrap()) {}
-    for (selector, keeps) in [("any", true), ("any from @Crawlers", false)] {
+    for (selector, keeps) in [("any from @crawlers-2", true), ("any from @a,@Crawlers", false)] {
         let mut old = chain(&format!(
             "firewall.limit = [{{ name = 'l', match = 'in {selector}', per = 'source', rate = 9 }}]"
         ));

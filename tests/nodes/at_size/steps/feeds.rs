@@ -95,4 +95,9 @@ pub(super) fn in_force(site: &mut Site) {
     site.until("backends 198.19.10.1", |it| {
         list(&it["services"][0]["backends"]).iter().filter(serves).count() == ADDRESSES as usize
     });
+    for selection in ["198.19.10.1:59999", "198.19.10.1:443,10000-59999", "POOL.test."] {
+        assert!(site.run(&format!("backends {selection}")).contains("(pool.test)"));
+    }
+    assert!(site.attempt("backends 198.19.10.1:60000").errors.contains("no service"));
+    assert_eq!(item(&site.json("sets list")["sets"], "name", "banned")["feeds"]["timed"], site.size.prefixes);
 }

@@ -65,7 +65,7 @@ impl Limits {
             protocol: service.protocol.number(),
             service: table.address,
             most,
-            full: setup.labelled_reason(&FULL, label),
+            full: setup.labelled_reason(&FULL, label).of_class(DropReason::QuotaReached),
             spilled: setup.counter(&SPILLED, label),
         }
     }
