@@ -60,7 +60,9 @@ fn narrow(service: &mut ServiceStatus, selection: &BackendEnd) -> bool {
             it.ip() == end.ip() && has_port(&service.full_address, it.port())
         }
         BackendEnd::Endpoint(it) => *it == end,
-        BackendEnd::Name { host, .. } => name.is_some_and(|it| it.trim_end_matches('.') == host.trim_end_matches('.')),
+        BackendEnd::Name { host, .. } => {
+            name.is_some_and(|it| it.trim_end_matches('.') == host.trim_end_matches('.'))
+        }
     };
     let is_named = selects(service.address, true, None);
     service

@@ -91,9 +91,18 @@ impl Streak {
         let is_first_pass = self.last.is_none() && probe.is_ok() && check.starts_down;
         let goes_on = self.last.replace(probe).map(class) == Some(class(probe));
         self.length = if goes_on { self.length.saturating_add(1) } else { 1 };
-        let needed = if probe.is_ok() { check.rise } else { check.fall };
-        (is_first_pass || self.length >= needed).then_some(probe)
+        (is_first_pass || self.length >= needed(probe, check)).then_some(probe)
     }
+
+    /// Whether a streak has begun, and lacks only one probe.
+    #[doc(hidden)]
+    pub fn lacks_one(&self, check: &CheckConfig) -> bool {
+        self.last.is_some_and(|probe| self.length.saturating_add(1) == needed(probe, check))
+    }
+}
+
+const fn needed(probe: Finding, check: &CheckConfig) -> u32 {
+    if probe.is_ok() { check.rise } else { check.fall }
 }
 
 /// Returns the verdict of all probers, or `None` if the last one stays.

@@ -99,5 +99,8 @@ pub(super) fn in_force(site: &mut Site) {
         assert!(site.run(&format!("backends {selection}")).contains("(pool.test)"));
     }
     assert!(site.attempt("backends 198.19.10.1:60000").errors.contains("no service"));
-    assert_eq!(item(&site.json("sets list")["sets"], "name", "banned")["feeds"]["timed"], site.size.prefixes);
+    assert_eq!(
+        item(&site.json("sets list")["sets"], "name", "banned")["feeds"]["timed"],
+        site.size.prefixes
+    );
 }

@@ -1,7 +1,7 @@
 //! Counts connections in the shards that this node owns, and gathers the counts of all owners.
 #![expect(clippy::disallowed_methods, reason = "the edge: waits for the next count")]
 
-use super::questions::{Question, ask};
+use super::questions::{FURTHER_LEVEL, Question, ask};
 use crate::config::chain::{BalancingMethod, ServiceConfig};
 use crate::nf::state_key::KeyKind;
 use crate::service::messages::backends::{Census, Connections};
@@ -24,8 +24,6 @@ const LIFETIME_MS_MIN: u64 = 100;
 const LIFETIME_MS_MAX: u64 = 30_000;
 /// Shortest time between two rounds of least connections.
 const ROUND_MS_MIN: u64 = 500;
-/// From this level on, all members count the connections of further tenants.
-const FURTHER_LEVEL: u32 = 3;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The last counts of this node. They are locked while the next ones are taken.

@@ -6,6 +6,7 @@
 #![expect(clippy::disallowed_methods, reason = "the edge: waits before it asks again")]
 
 use super::prober::checks;
+use super::questions::FURTHER_LEVEL;
 use super::{AllFindings, Balancer, Question, Target, ask};
 use crate::functions::balancer::findings::majority;
 use crate::service::features::sockets::probers;
@@ -28,7 +29,7 @@ use std::collections::BTreeSet;
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time after which a prober that still disagrees asks again.
 const RETRY: Duration = Duration::from_millis(500);
-/// Most backends of further tenants in one question.
+/// Most backends in one question.
 const ASKED_MAX: usize = 256;
 /// Most verdicts of further tenants. The other records stay for tokens and for `default`.
 const VERDICTS_MAX: usize = RECORDS_MAX / 2;
@@ -110,7 +111,7 @@ struct Jury<'a> {
 
 impl Jury<'_> {
     async fn run(self) {
-        let mut findings = self.balancer.findings.subscribe();
+        let mut findings = self.balancer.board.findings.subscribe();
         let mut served = self.state.served.subscribe();
         let mut records = self.state.cluster.view.follow_records();
         let mut has_warned = false;
@@ -124,8 +125,7 @@ impl Jury<'_> {
             let disputed = Vec::from_iter(
                 findings.borrow_and_update().iter().filter(is_disputed).map(|it| *it.0),
             );
-            // One answer has all findings of `default`.
-            let most = if self.scope == Scope::Default { usize::MAX } else { ASKED_MAX };
+            let most = if self.names_targets() { ASKED_MAX } else { usize::MAX };
             let polls = disputed.chunks(most).map(|some| self.poll(&judged, some));
             let mut new = AllFindings::from_iter(join_all(polls).await.into_iter().flatten());
             let has_room = self.scope == Scope::Default
@@ -169,12 +169,17 @@ impl Jury<'_> {
         AllFindings::new()
     }
 
+    /// Whether questions name their backends. Otherwise one answer has all findings of `default`.
+    fn names_targets(self) -> bool {
+        self.scope == Scope::Further || self.state.cluster.view.settings().level >= FURTHER_LEVEL
+    }
+
     async fn findings_at(self, node: NodeId, targets: &[Target]) -> Option<Vec<Option<Finding>>> {
-        let Self { balancer, state, scope } = self;
+        let Self { balancer, state, .. } = self;
         if node == state.cluster.me {
             return Some(balancer.findings_on(targets));
         }
-        if scope == Scope::Further {
+        if self.names_targets() {
             let question = encode(&Question::FindingsOn(targets.to_vec()));
             let answer = state.cluster.call(node, question, ANSWER_TIMEOUT).await?;
             return serde_json::from_slice(&answer).ok();

@@ -33,12 +33,10 @@ use futures::future::BoxFuture;
 use nearstate_store::TenantId;
 use nearstate_store::host::world;
 use questions::{AllFindings, Question, Target, ask};
-use tokio::sync::watch;
 
 #[derive(Default)]
 pub(super) struct Balancer {
-    /// What this node's probes have found.
-    findings: watch::Sender<AllFindings>,
+    board: prober::Board,
     avoidance: Avoidance,
     sockets: Sockets,
     counts: Counts,
@@ -50,13 +48,13 @@ impl Balancer {
     }
 
     fn findings_of(&self, tenant: TenantId) -> Findings {
-        let all = self.findings.borrow();
+        let all = self.board.findings.borrow();
         let own = all.iter().filter(|(target, _)| target.tenant() == tenant);
         own.map(|(target, finding)| (target.backend, *finding)).collect()
     }
 
     fn findings_on(&self, targets: &[Target]) -> Vec<Option<Finding>> {
-        let all = self.findings.borrow();
+        let all = self.board.findings.borrow();
         targets.iter().map(|target| all.get(target).copied()).collect()
     }
 }
@@ -101,7 +99,11 @@ impl Feature for Balancer {
                 Question::FindingsOn(_) if asked.caller.node().is_none() => {
                     return Err(Refusal::for_good("only members take part in health checks"));
                 }
-                Question::FindingsOn(targets) => return Ok(encode(&self.findings_on(&targets))),
+                Question::FindingsOn(targets) => {
+                    let answer = encode(&self.findings_on(&targets));
+                    self.board.disputed.send_replace(targets);
+                    return Ok(answer);
+                }
                 Question::BackendCensus { further } => LiveAnswer::BackendCensus(
                     census::own(&self.counts, node, asked.tenant.id(), &further).await,
                 ),

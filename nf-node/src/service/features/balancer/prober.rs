@@ -40,6 +40,15 @@ pub(super) struct Order {
 
 type Orders = BTreeMap<Target, Order>;
 
+/// What the threads of probes share with the node.
+#[derive(Clone, Default)]
+pub(super) struct Board {
+    /// What this node's probes have found.
+    pub(super) findings: watch::Sender<AllFindings>,
+    /// The backends that another prober has last asked about, because it doubts their verdicts.
+    pub(super) disputed: watch::Sender<Vec<Target>>,
+}
+
 /// Returns the backends of a tenant that have a check.
 pub(super) fn checks(tenant: &ServedTenant) -> impl Iterator<Item = (Target, CheckConfig)> {
     tenant.services().iter().flat_map(|service| {
@@ -95,7 +104,7 @@ pub(super) async fn run(balancer: &Balancer, state: &NodeState) {
 fn give(balancer: &Balancer, thread: &watch::Sender<Orders>, wanted: Orders) {
     if !wanted.is_empty()
         && thread.is_closed()
-        && let Err(error) = start_thread(thread.subscribe(), balancer.findings.clone())
+        && let Err(error) = start_thread(thread.subscribe(), balancer.board.clone())
     {
         tracing::error!(%error, "this node cannot start its health checks");
     }
@@ -103,12 +112,9 @@ fn give(balancer: &Balancer, thread: &watch::Sender<Orders>, wanted: Orders) {
 }
 
 /// Starts a thread of probes. It ends with the sender of its orders.
-fn start_thread(
-    orders: watch::Receiver<Orders>,
-    findings: watch::Sender<AllFindings>,
-) -> io::Result<()> {
+fn start_thread(orders: watch::Receiver<Orders>, board: Board) -> io::Result<()> {
     let work = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime.block_on(follow_orders(orders, findings)),
+        Ok(runtime) => runtime.block_on(follow_orders(orders, board)),
         Err(error) => tracing::error!(%error, "this node cannot run its health checks"),
     };
     std::thread::Builder::new().name("probes".to_owned()).spawn(work).map(drop)
@@ -127,28 +133,25 @@ impl Drop for Probing {
 }
 
 /// Keeps a task for each target. A finding stays until a changed check has given the next one.
-pub(super) async fn follow_orders(
-    mut orders: watch::Receiver<Orders>,
-    findings: watch::Sender<AllFindings>,
-) {
+pub(super) async fn follow_orders(mut orders: watch::Receiver<Orders>, board: Board) {
     let mut running = BTreeMap::<Target, Probing>::new();
     while orders.changed().await.is_ok() {
         let wanted = orders.borrow_and_update().clone();
         // The other thread has its own targets there.
         let is_ended =
             |target: &Target| running.contains_key(target) && !wanted.contains_key(target);
-        findings.send_modify(|all| all.retain(|target, _| !is_ended(target)));
+        board.findings.send_modify(|all| all.retain(|target, _| !is_ended(target)));
         running.retain(|target, probing| wanted.get(target) == Some(&probing.order));
         for (target, order) in wanted {
             running.entry(target).or_insert_with(|| {
-                let task = tokio::spawn(keep_probing(target, order.clone(), findings.clone()));
+                let task = tokio::spawn(keep_probing(target, order.clone(), board.clone()));
                 Probing { order, task }
             });
         }
     }
 }
 
-async fn keep_probing(target: Target, order: Order, findings: watch::Sender<AllFindings>) {
+async fn keep_probing(target: Target, order: Order, Board { findings, disputed }: Board) {
     let id = target.backend;
     let Order { mut check, network } = order;
     // A changed check must not let one probe revive a backend.
@@ -157,12 +160,24 @@ async fn keep_probing(target: Target, order: Order, findings: watch::Sender<AllF
     let interval_ms = u64::from(check.interval_ms);
     // A random start spreads the probes of all backends and nodes over the interval.
     let spread_ms = if check.starts_down { FIRST_PROBE_MS } else { interval_ms };
-    let delay = Duration::from_millis(world::random().unwrap_or(0) % spread_ms);
-    let mut turns = interval_at(Instant::now() + delay, Duration::from_millis(interval_ms));
+    let within = |most_ms| Duration::from_millis(world::random().unwrap_or(0) % most_ms);
+    let mut second_delay = check.starts_down.then(|| within(interval_ms));
+    let mut turns =
+        interval_at(Instant::now() + within(spread_ms), Duration::from_millis(interval_ms));
     turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut streak = Streak::default();
+    let mut disputed = disputed.subscribe();
     loop {
-        turns.tick().await;
+        // So a verdict waits for the earliest prober, and not for the second.
+        let is_disputed = async {
+            while disputed.changed().await.is_ok() && !disputed.borrow().contains(&target) {}
+        };
+        tokio::select! {
+            _ = turns.tick() => {}
+            () = is_disputed, if streak.lacks_one(&check) => {}
+        }
+        disputed.mark_unchanged();
+        second_delay.take().inspect(|delay| turns.reset_after(*delay));
         let _socket = if network == Network::Host { SOCKETS.acquire().await.ok() } else { None };
         let began = Instant::now();
         let probed = probe(&network, to, &check).await;

@@ -9,6 +9,9 @@ use nearstate_store::{NodeId, TenantId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The level from which all members know `FindingsOn`, and count for further tenants.
+pub(super) const FURTHER_LEVEL: u32 = 3;
+
 /// A backend of a tenant. Others may have one with the same addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Target {

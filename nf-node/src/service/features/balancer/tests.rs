@@ -3,7 +3,7 @@
 
 use super::Target;
 use super::probe::probe;
-use super::prober::{Order, follow_orders};
+use super::prober::{Board, Order, follow_orders};
 use crate::service::features::sockets::Network;
 use crate::service::messages::backends::{BackendId, Finding, ProbeFailure::*};
 use core::net::SocketAddr;
@@ -191,10 +191,29 @@ async fn a_finding_outlasts_a_change_of_its_check() {
     };
     let (orders, received) = watch::channel(BTreeMap::new());
     let (findings, mut found) = watch::channel(BTreeMap::new());
-    tokio::spawn(follow_orders(received, findings));
+    tokio::spawn(follow_orders(received, Board { findings, ..Board::default() }));
     orders.send_replace(ids.map(|id| (id, check("interval_ms = 100\nrise = 1"))).into());
     found.wait_for(|all| all.len() == 2).await.unwrap();
     orders.send_replace([(ids[0], check("interval_ms = 60000"))].into());
     let left = found.wait_for(|all| all.len() < 2).await.unwrap().clone();
     assert_eq!(left, [(ids[0], Ok(()))].into());
+}
+
+#[tokio::test]
+async fn a_dispute_brings_the_last_probe_of_a_streak_forward() {
+    let listener = TcpListener::bind(LOCAL).await.unwrap();
+    let to = listener.local_addr().unwrap();
+    let target = Target { tenant: 0, backend: format!("6/192.0.2.1:80/{to}").try_into().unwrap() };
+    let keys = "kind = 'http'\nstarts_down = true\nfall = 2\ninterval_ms = '40d'";
+    let order = Order { check: toml::from_str(keys).unwrap(), network: Network::Host };
+    let (orders, received) = watch::channel(BTreeMap::new());
+    let board = Board::default();
+    tokio::spawn(follow_orders(received, board.clone()));
+    orders.send_replace([(target, order)].into());
+    drop(listener.accept().await.unwrap());
+    assert!(board.findings.borrow().is_empty());
+    board.disputed.send_replace(vec![target]);
+    drop(listener.accept().await.unwrap());
+    let mut found = board.findings.subscribe();
+    assert!(found.wait_for(|all| !all.is_empty()).await.unwrap()[&target].is_err());
 }
