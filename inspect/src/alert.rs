@@ -2,6 +2,7 @@
 //!
 //! The packet path creates and copies alerts, so only their shared rule is on the heap.
 
+mod community_id;
 mod eve;
 
 use crate::buffer::Application;
@@ -34,6 +35,14 @@ pub enum Action {
     Reject,
     /// Ends the inspection without a report.
     Pass,
+}
+
+impl Action {
+    /// Whether the packet does not pass.
+    #[doc(hidden)]
+    pub const fn drops(self) -> bool {
+        matches!(self, Self::Drop | Self::Reject)
+    }
 }
 
 /// The end of a packet that a rule names as the target of the attack.
@@ -193,6 +202,10 @@ impl Detail {
         self.set_name(Application::Tls, bytes);
     }
 
+    pub(crate) fn set_quic_sni(&mut self, bytes: &[u8]) {
+        self.set_name(Application::Quic, bytes);
+    }
+
     fn set_name(&mut self, application: Application, bytes: &[u8]) {
         self.named_by = Some(application);
         self.name = cut_off(bytes);
@@ -235,6 +248,9 @@ pub struct Alert {
     pub detail: Detail,
     /// The number of the flow's tenant, or 0.
     pub tenant: u16,
+    /// The protocol, if this is no alert but the log of a message. It then has an empty rule.
+    #[doc(hidden)]
+    pub logged: Option<Application>,
 }
 
 impl Alert {
@@ -256,6 +272,7 @@ impl Alert {
             is_blocked: false,
             detail: Detail::default(),
             tenant: 0,
+            logged: None,
         }
     }
 }

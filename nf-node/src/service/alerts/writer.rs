@@ -176,6 +176,7 @@ impl Collector {
             pipe.counters.functions.alerts.confirm(count);
             pipe.bell.ring();
         }
+        alerts.retain(|(alert, _)| alert.logged.is_none());
         let mut recent = self.state.recent();
         // A reader takes its time under the same lock, so its cursor skips no alert.
         let now = boot_now();

@@ -11,7 +11,7 @@
 //! called     1: opened from outside to the inside host's own address, past every NAT
 //! before     after a reset: the state before it; release 0.2.0 writes 0
 //! stray      after a reset: 1 if all resets so far had wrong sequence numbers
-//! mark       1 if the flow needs no more reassembly or inspection
+//! mark       1 if the flow needs no more reassembly or inspection; 3 if a rule has passed it
 //! windows    zero, unless the window checks follow the connection; or its tag in 8 bytes
 //! ```
 

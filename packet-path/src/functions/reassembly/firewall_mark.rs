@@ -13,6 +13,20 @@ use crate::nf::state_key;
 use nearstate_placement::FlowTuple;
 use nearstate_store::{Condition, Fill, Key, SlotId, Value, Write};
 
+/// The second bit of the mark: a rule has passed the flow.
+const PASSED: u64 = RELEASED << 1;
+const MARK: u64 = RELEASED | PASSED;
+
+pub(super) fn is_passed(call: &mut Call<'_>) -> Result<bool, Halt> {
+    let key = state_key::firewall(call.tenant(), &call.tuple());
+    Ok(call.peek(call.slot(), &key)?.is_some_and(|entry| entry.value.0[0] & MARK == MARK))
+}
+
+/// Unlike a put, an addition keeps the lifetime.
+const fn replacing(key: Key, old: &Value, mark: u64) -> Write {
+    Write::Add { key, at: 0, amount: mark as i64 - (old.0[0] & MARK) as i64 }
+}
+
 /// Whether a flow is released. A write that the firewall has requested keeps the mark, unless it
 /// begins another connection.
 pub(super) fn is_set(call: &mut Call<'_>, slot: SlotId, tuple: &FlowTuple) -> Result<bool, Halt> {
@@ -24,9 +38,9 @@ pub(super) fn is_set(call: &mut Call<'_>, slot: SlotId, tuple: &FlowTuple) -> Re
         Flow::decode(value).is_some_and(|it| it.state == FlowState::Tcp(TcpState::SynSent))
     };
     if let Some(write) = call.requested(&key) {
-        write.value.0[0] &= !RELEASED;
+        write.value.0[0] &= !MARK;
         if is_opening(&old.value) || !is_opening(write.value) {
-            write.value.0[0] |= RELEASED;
+            write.value.0[0] |= old.value.0[0] & MARK;
         }
     }
     Ok(true)
@@ -38,14 +52,14 @@ pub(super) fn set(
     call: &mut Call<'_>,
     own: &Found,
     tuple: &FlowTuple,
+    is_passed: bool,
 ) -> Result<Option<Halt>, Halt> {
     let key = state_key::firewall(call.tenant(), tuple);
     let unmarked = call.peek(own.slot, &key)?.filter(|entry| entry.value.0[0] & RELEASED == 0);
     Ok(unmarked.map(|entry| {
         call.try_commit(own.slot, |changes| {
             changes.conditions.extend([own.unchanged(), Condition::Version(key, entry.version)]);
-            // Unlike a put, an addition keeps the lifetime.
-            let mark = Write::Add { key, at: 0, amount: RELEASED as i64 };
+            let mark = replacing(key, &entry.value, if is_passed { MARK } else { RELEASED });
             changes.writes.extend([mark, Write::Delete(own.key)]);
         })
     }))
@@ -67,10 +81,11 @@ pub(super) fn withdraw(
     };
     let mut flow = Connection::<()>::begun_by(syn);
     flow.end_as(Phase::Released);
+    flow.summary.is_passed = entry.value.0[0] & PASSED != 0;
     let value = Head { tag: call.unique() | 1, summary: flow.summary, ..Head::default() }.encode();
     Err(call.commit(slot, |changes| {
         changes.conditions.push(Condition::Version(key, entry.version));
-        changes.writes.push(Write::Add { key, at: 0, amount: -(RELEASED as i64) });
+        changes.writes.push(replacing(key, &entry.value, 0));
         changes.writes.push(Write::Put { key: own, value, fill: Fill::default(), ttl_s });
     }))
 }

@@ -5,6 +5,7 @@
 //! (`passage`). Pipes cache the bytes (`cache`), so that only another node has to load them.
 //! Fragments are collected in the same way (`datagrams`).
 
+mod blocked;
 mod cache;
 mod connection;
 mod datagrams;
@@ -52,7 +53,6 @@ use nearstate_store::{Endpoint, Key};
 use passage::Arrived;
 use segment::Segment;
 use settings::{Midstream, Settings, WhenFull};
-use storage::Found;
 use terms::Counts;
 
 /// A segment that fills a hole may exceed a bound by one of so many bytes, or its flow would stall.
@@ -242,6 +242,16 @@ impl<R: StreamReader> Reassembler<R> {
         if memo.step == Step::Decided {
             return Ok(memo.ruling);
         }
+        match self.peek(call)?.head().map(|it| it.summary) {
+            Some(Summary { phase: Phase::Blocked, .. }) if !self.reader.is_passive() => {
+                return Err(self.counts.reason(Fault::Blocked).drop());
+            }
+            Some(Summary { is_passed: true, .. }) => return Ok(Ruling::Pass),
+            None if self.marks_firewall && firewall_mark::is_passed(call)? => {
+                return Ok(Ruling::Pass);
+            }
+            _ => {}
+        }
         let line = cache.find(&self.key(call, &tuple));
         self.read_alone(call, &mut self.intake(reader, cache.view(line)), &head)
     }
@@ -254,9 +264,7 @@ impl<R: StreamReader> Reassembler<R> {
             call.remark(|| "the flow needs no more inspection".to_owned());
             return Ok(Ruling::Pass);
         }
-        let key = self.key(call, &tuple);
-        let found = Found { slot, key, entry: call.peek(slot, &key)? };
-        match found.head().map_or(Phase::Followed, |head| head.summary.phase) {
+        match self.peek(call)?.head().map_or(Phase::Followed, |head| head.summary.phase) {
             Phase::Blocked => return Err(self.counts.reason(Fault::Blocked).drop()),
             Phase::Followed => {
                 call.remark(|| "a real packet is inspected here, and may be dropped".to_owned())
@@ -272,12 +280,20 @@ impl<R: StreamReader> PacketFunction for Reassembler<R> {
         call.inner()?;
         if call.has_requests() {
             // The packet comes again after that commit, unless a limit refuses its flow.
-            if self.marks_firewall {
-                firewall_mark::is_set(call, call.slot(), &call.tuple())?;
+            let is_marked =
+                self.marks_firewall && firewall_mark::is_set(call, call.slot(), &call.tuple())?;
+            // The segment of a blocked connection must not bring its long lifetime back.
+            if is_marked || self.block_of(call)?.is_none() {
+                return Ok(());
             }
-            return Ok(());
         }
         let ruling = call.with_local(|call, local| self.decide(call, local));
+        let is_refused = |it: Result<Ruling, Halt>| {
+            it.map_or_else(|halt| halt.dropped_as().is_some(), |it| it >= Ruling::Block)
+        };
+        if ruling.is_some_and(is_refused) {
+            self.abort(call)?;
+        }
         let refusal = || self.reader.reason().map_or(DropReason::RuleDenied.into(), |it| it.drop());
         match ruling.unwrap_or_else(|| self.explain(call))? {
             Ruling::Pass => Ok(()),

@@ -104,6 +104,9 @@ fn describe(key: &Key, value: Option<&Value>) -> String {
             "{subject} is inspected: {to_server} bytes to the server, {to_client} to the client"
         ),
         Phase::Released => format!("{subject} passes without inspection"),
-        Phase::Blocked => format!("a rule has dropped {subject}"),
+        Phase::Blocked => match summary.blocking_rule {
+            0 => format!("a rule has dropped {subject}"),
+            sid => format!("a rule has dropped {subject}: sid {sid}"),
+        },
     }
 }
