@@ -206,7 +206,13 @@ impl Detail {
         self.set_name(Application::Quic, bytes);
     }
 
-    fn set_name(&mut self, application: Application, bytes: &[u8]) {
+    #[doc(hidden)]
+    pub fn name(&self) -> &[u8] {
+        &self.name
+    }
+
+    #[doc(hidden)]
+    pub fn set_name(&mut self, application: Application, bytes: &[u8]) {
         self.named_by = Some(application);
         self.name = cut_off(bytes);
     }
@@ -218,6 +224,14 @@ impl Detail {
 
 fn cut_off<const BYTES_MAX: usize>(bytes: &[u8]) -> ArrayVec<u8, BYTES_MAX> {
     ArrayVec::try_from(&bytes[..bytes.len().min(BYTES_MAX)]).unwrap_or_default()
+}
+
+/// Who learns of the firewall's decision on a domain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Audience {
+    Report,
+    ReportAndFile,
 }
 
 /// The report of one match.
@@ -251,6 +265,9 @@ pub struct Alert {
     /// The protocol, if this is no alert but the log of a message. It then has an empty rule.
     #[doc(hidden)]
     pub logged: Option<Application>,
+    /// Set if the firewall has judged that message's domain. The rule then describes its rule.
+    #[doc(hidden)]
+    pub of_firewall: Option<Audience>,
 }
 
 impl Alert {
@@ -273,6 +290,7 @@ impl Alert {
             detail: Detail::default(),
             tenant: 0,
             logged: None,
+            of_firewall: None,
         }
     }
 }

@@ -4,7 +4,8 @@ use core::ops::Range;
 
 /// A binary search finds the members, so no choice of them can slow it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ByteSet {
+#[doc(hidden)]
+pub struct ByteSet {
     bytes: Box<[u8]>,
     /// Sorted by their bytes.
     members: Box<[Range<u32>]>,
@@ -30,8 +31,13 @@ impl<T: AsRef<[u8]>> FromIterator<T> for ByteSet {
 }
 
 impl ByteSet {
-    pub(crate) fn contains(&self, wanted: &[u8]) -> bool {
+    pub fn contains(&self, wanted: &[u8]) -> bool {
         self.members.binary_search_by_key(&wanted, |member| part(&self.bytes, member)).is_ok()
+    }
+
+    /// Returns the members in order.
+    pub fn members(&self) -> impl Iterator<Item = &[u8]> {
+        self.members.iter().map(|member| part(&self.bytes, member))
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {

@@ -37,7 +37,12 @@ impl Alert {
             line.number("icmp_code", code);
         }
         self.community_id().inspect(|id| line.text("community_id", id));
-        if self.logged.is_none() {
+        if self.of_firewall.is_some() {
+            let mut decision = Object::default();
+            self.write_action(&mut decision);
+            decision.bytes("rule", self.rule.message.as_bytes());
+            line.object("firewall", decision);
+        } else if self.logged.is_none() {
             line.object("alert", self.rule_object());
         }
         write_detail(&mut line, &self.detail, self.logged.is_some());
@@ -63,13 +68,17 @@ impl Alert {
         }
     }
 
+    fn write_action(&self, object: &mut Object) {
+        object.text("action", if self.is_blocked { "blocked" } else { "allowed" });
+        if self.rule.action.drops() && !self.is_blocked {
+            object.json("would_block", "true");
+        }
+    }
+
     fn rule_object(&self) -> Object {
         let rule = &*self.rule;
         let mut object = Object::default();
-        object.text("action", if self.is_blocked { "blocked" } else { "allowed" });
-        if rule.action.drops() && !self.is_blocked {
-            object.json("would_block", "true");
-        }
+        self.write_action(&mut object);
         object.number("gid", rule.gid);
         object.number("signature_id", rule.sid);
         object.number("rev", rule.rev);

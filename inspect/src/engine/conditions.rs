@@ -51,7 +51,8 @@ impl Marks {
 impl Inspection<'_> {
     /// Tests the last conditions of a rule that matches otherwise.
     pub(super) fn has_conditions_of(&mut self, rule: &Rule) -> bool {
-        !(self.marks.later.has_late_pass && self.needs_late_protocol(rule)) && rule.conditions.iter().all(|it| self.holds(it, rule))
+        !(self.marks.later.has_late_pass && self.needs_late_protocol(rule))
+            && rule.conditions.iter().all(|it| self.holds(it, rule))
     }
 
     /// Whether a rule matches only by a protocol behind unknown bytes, where Suricata finds none.

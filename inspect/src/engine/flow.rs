@@ -60,7 +60,9 @@ impl Marks {
 
 impl Later {
     fn encode(&self, bytes: &mut ArrayVec<u8, { FlowState::BYTES_MAX }>) {
-        let flags = u8::from(self.has_hidden_drop) | u8::from(self.has_unknown_start) << 1 | u8::from(self.has_late_pass) << 2;
+        let flags = u8::from(self.has_hidden_drop)
+            | u8::from(self.has_unknown_start) << 1
+            | u8::from(self.has_late_pass) << 2;
         bytes.extend([flags, self.drops, self.flowints.len() as u8]);
         let words = self.flowints.iter().flat_map(|(name, value)| [name.0, *value]);
         bytes.extend(words.flat_map(u32::to_le_bytes));
@@ -73,7 +75,8 @@ impl Later {
         for _ in 0..count {
             flowints.try_push((Flowbit(word()?), word()?)).ok()?;
         }
-        let [has_hidden_drop, has_unknown_start, has_late_pass] = [1, 2, 4].map(|bit| flags & bit != 0);
+        let [has_hidden_drop, has_unknown_start, has_late_pass] =
+            [1, 2, 4].map(|bit| flags & bit != 0);
         Some(Self { has_hidden_drop, has_unknown_start, has_late_pass, drops, flowints })
             .filter(|later| *later != Self::default())
     }

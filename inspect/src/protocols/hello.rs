@@ -11,10 +11,13 @@ pub(super) const CLIENT_HELLO: u8 = 1;
 pub(super) const SERVER_HELLO: u8 = 2;
 pub(super) const SERVER_NAME: u16 = 0;
 const SUPPORTED_VERSIONS: u16 = 43;
+const RETRY_RANDOM: &[u8] = b"\xcf\x21\xad\x74\xe5\x9a\x61\x11";
 
 #[derive(Clone, Copy)]
 pub(super) struct Hello<'a> {
     pub(super) greeting: Greeting,
+    /// Whether it is a HelloRetryRequest.
+    pub(super) asks_again: bool,
     pub(super) legacy_version: u16,
     pub(super) ciphers: Reader<'a>,
     extensions: Reader<'a>,
@@ -40,7 +43,7 @@ impl<'a> Hello<'a> {
         let kind = message.take(1)?[0];
         let mut body = message.vector(3)?;
         let legacy_version = body.number(2)? as u16;
-        body.take(32)?;
+        let asks_again = body.take(32)?.starts_with(RETRY_RANDOM);
         if legacy_version < 0x300 || body.vector(1)?.0.len() > 32 {
             return None;
         }
@@ -52,6 +55,7 @@ impl<'a> Hello<'a> {
         let extensions = body.vector(2).unwrap_or_default();
         let bare = Self {
             greeting,
+            asks_again,
             legacy_version,
             ciphers,
             extensions,
@@ -60,7 +64,7 @@ impl<'a> Hello<'a> {
             quic_version,
         };
         let version = bare.versions().next().unwrap_or(legacy_version).to_be_bytes();
-        Some(Self { name: bare.server_name().filter(|_| bare.is_of_client()), version, ..bare })
+        Some(Self { name: bare.names().next().filter(|_| bare.is_of_client()), version, ..bare })
     }
 
     pub(super) fn is_of_client(&self) -> bool {
@@ -84,14 +88,14 @@ impl<'a> Hello<'a> {
         numbers(self.list(SUPPORTED_VERSIONS, self.is_of_client().into()))
     }
 
-    /// Returns the first host name of the extension of RFC 6066.
-    fn server_name(&self) -> Option<&'a [u8]> {
-        let mut list = self.list(SERVER_NAME, 2);
-        loop {
-            if let ([0], name) = (list.take(1)?, list.vector(2)?) {
-                return Some(name.0);
-            }
-        }
+    /// Returns the host names of RFC 6066, which allows only one.
+    pub(super) fn names(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let lists =
+            self.extensions().filter(|it| it.0 == SERVER_NAME).filter_map(|mut it| it.1.vector(2));
+        let all = lists.flat_map(|mut list| {
+            core::iter::from_fn(move || Some((list.number(1)?, list.vector(2)?)))
+        });
+        all.filter(|(kind, _)| *kind == 0).map(|(_, name)| name.0)
     }
 
     /// Returns a buffer that needs no computation.

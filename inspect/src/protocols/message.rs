@@ -90,7 +90,7 @@ impl Names {
 }
 
 pub(super) enum Content<'a> {
-    Names { buffer: Buffer, names: &'a Names },
+    Dns { names: &'a Names, raw: &'a [u8] },
     Hello { hello: Hello<'a>, prints: &'a mut Fingerprints },
     Http { head: LazyHead<'a>, piece: Option<Piece<'a>> },
 }
@@ -156,7 +156,7 @@ impl Message<'_> {
     /// Returns a prepared buffer. DNS questions and single headers have several instances.
     pub(crate) fn get(&self, buffer: Buffer, instance: usize) -> Option<&[u8]> {
         match &self.content {
-            Content::Names { buffer: own, names } if *own == buffer => {
+            Content::Dns { names, .. } if buffer == Buffer::DnsQuery => {
                 names.text.get(names.spans.get(instance)?.clone())
             }
             Content::Http { piece: Some(piece), .. } if piece.buffers & bit(buffer) != 0 => {

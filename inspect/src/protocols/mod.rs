@@ -8,6 +8,8 @@ mod cache;
 mod context;
 mod detect;
 mod dns;
+#[doc(hidden)]
+pub mod domains;
 mod fingerprints;
 mod hello;
 mod http;
@@ -55,6 +57,8 @@ pub(crate) struct ProtocolScratch {
     pub(crate) notes: Notes,
     /// QUIC costs decryption and commits, so it stays unknown unless a rule needs it.
     pub(crate) reads_quic: bool,
+    /// Whether responses of DNS over TCP are shown whole.
+    reads_answers: bool,
     limits: Limits,
 }
 
@@ -67,6 +71,7 @@ impl ProtocolScratch {
             prints: Fingerprints::new(),
             notes: Notes::new(),
             reads_quic: true,
+            reads_answers: false,
             joined: Vec::with_capacity(limits::MESSAGE_BYTES_MAX),
             limits: Limits::default(),
         }

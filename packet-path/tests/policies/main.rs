@@ -1,5 +1,6 @@
 //! Policies decide on whole conversations, with a random node for each packet and with kills.
 
+mod domains;
 mod messages;
 mod signatures;
 mod suricata;

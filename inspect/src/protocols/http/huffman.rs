@@ -41,7 +41,11 @@ mod tests {
     #[test]
     fn codes_from_the_shortest_to_the_longest_decode() {
         let mut text = Vec::with_capacity(99);
-        super::decode(b"\xc6\x74\x25\x74\x95\x09\x63\xff\xbf\xf8\xff\xff\xff\xf3\xff\xff\xee", &mut text).unwrap();
+        super::decode(
+            b"\xc6\x74\x25\x74\x95\x09\x63\xff\xbf\xf8\xff\xff\xff\xf3\xff\xff\xee",
+            &mut text,
+        )
+        .unwrap();
         assert_eq!(text, b"Host.test/~\0\n\xff");
         assert_eq!(super::decode(&[0xff; 4], &mut text), None);
     }

@@ -76,18 +76,26 @@ impl Parts {
             b":method" => &mut self.method,
             b":path" => &mut self.path,
             b":status" => &mut self.status,
+            // Servers differ in which of two hosts they take, so the head gets both.
+            b":authority" | b"host"
+                if !self.host.is_empty() && !self.host.eq_ignore_ascii_case(value) =>
+            {
+                return self.add_line(b"host", value);
+            }
             b":authority" | b"host" => &mut self.host,
             [] | [b':', ..] => return,
-            _ => {
-                append_safely(&mut self.lines, name, |byte| *byte <= b' ' || *byte == b':');
-                append(&mut self.lines, b": ");
-                append_safely(&mut self.lines, value, |byte| b"\r\n".contains(byte));
-                return append(&mut self.lines, b"\r\n");
-            }
+            _ => return self.add_line(name, value),
         };
         if part.is_empty() {
             append_safely(part, value, |byte| *byte <= b' ');
         }
+    }
+
+    fn add_line(&mut self, name: &[u8], value: &[u8]) {
+        append_safely(&mut self.lines, name, |byte| *byte <= b' ' || *byte == b':');
+        append(&mut self.lines, b": ");
+        append_safely(&mut self.lines, value, |byte| b"\r\n".contains(byte));
+        append(&mut self.lines, b"\r\n");
     }
 
     fn write(&self, out: &mut Vec<u8>) {

@@ -53,6 +53,7 @@ pub(super) fn sized<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
 pub(super) struct LongPacket<'a> {
     pub(super) version: &'static Version,
     pub(super) is_initial: bool,
+    pub(super) is_handshake: bool,
     pub(super) destination: &'a [u8],
     bytes: &'a [u8],
     /// Where its number begins.
@@ -92,6 +93,7 @@ impl<'a> LongPacket<'a> {
         Some(Self {
             version,
             is_initial,
+            is_handshake: first >> 4 & 3 == version.initial_type + 2,
             destination,
             bytes,
             number_at: bytes.len() - protected.len(),

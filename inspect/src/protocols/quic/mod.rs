@@ -28,6 +28,13 @@ pub(super) fn is_plausible(datagram: &[u8]) -> bool {
     LongPacket::take(&mut Reader(datagram)).is_some()
 }
 
+/// Whether a datagram has a packet that follows the server's hello.
+pub(super) fn is_after_hellos(datagram: &[u8]) -> bool {
+    let mut rest = Reader(datagram);
+    datagram.first().is_some_and(|first| first & LONG_HEADER == 0)
+        || core::iter::from_fn(|| LongPacket::take(&mut rest)).any(|packet| packet.is_handshake)
+}
+
 /// Reads a datagram of the client.
 pub(super) fn show(
     datagram: &[u8],

@@ -50,6 +50,8 @@ pub(crate) fn needs_level_3(config: &ChainConfig, chain: &Chain) -> Option<&'sta
         ("a mapping for each connection", config.maps_connections()),
         ("`service_timeout`", !config.service_timeouts.is_empty()),
         ("`url` or `timeout_s` of a set", config.has_feeds()),
+        ("a firewall that reads domains", chain.runs("domains")),
+        ("a set of domains", config.sets.iter().any(|set| set.domains)),
         ("[chain.dns]", config.dns.is_some()),
         ("a named pool", config.nat.iter().any(|nat| !nat.pools.is_empty())),
         ("`check_handshake`", config.firewall.iter().any(|it| it.check_handshake.is_some())),

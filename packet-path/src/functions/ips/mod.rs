@@ -347,7 +347,7 @@ impl StreamReader for Inspector {
         }
     }
 
-    fn depth_bytes(&self) -> u64 {
+    fn depth_bytes(&self, _: &FlowState, _: Direction) -> u64 {
         if self.depth_ends == DepthEnds::Flow { u64::MAX } else { self.depth_bytes }
     }
 

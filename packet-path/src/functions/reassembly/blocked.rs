@@ -4,6 +4,7 @@
 
 use super::Reassembler;
 use super::connection::{Head, Phase};
+use super::firewall_mark::Mark;
 use super::reader::StreamReader;
 use super::storage::Found;
 use crate::extension::{Call, Halt};
@@ -39,7 +40,7 @@ impl<R: StreamReader> Reassembler<R> {
     pub(super) fn abort(&self, call: &mut Call<'_>) -> Result<(), Halt> {
         let Some((found, mut head)) = self.block_of(call)? else { return Ok(()) };
         // Without a firewall, only this entry keeps the connection from going on in midstream.
-        if head.summary.is_aborted || !call.abort_connection()? || !self.marks_firewall {
+        if head.summary.is_aborted || !call.abort_connection()? || self.mark == Mark::NONE {
             return Ok(());
         }
         head.summary.is_aborted = true;

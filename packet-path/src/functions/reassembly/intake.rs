@@ -395,8 +395,13 @@ impl<R: StreamReader> Intake<'_, R> {
     fn review(&self, flow: &mut Connection<R::State>) {
         self.trim(flow);
         let record = &mut flow.record;
-        let is_deep = |half: &&mut Half| half.settled() >= self.reader.depth_bytes();
-        record.halves.iter_mut().filter(is_deep).for_each(|half| half.ignore(false));
+        for (half, direction) in record.halves.iter_mut().zip(BOTH) {
+            if half.base.is_some()
+                && half.settled() >= self.reader.depth_bytes(&record.state, direction)
+            {
+                half.ignore(false);
+            }
+        }
         let ordered = record.halves.each_ref().map(|half| half.ordered);
         let interest = self.reader.interest(&record.state, ordered);
         if let Interest::Until(offsets) = interest {

@@ -11,7 +11,7 @@ use super::reader::{Ruling, StreamReader};
 use super::segment::Segment;
 use super::settings::{Midstream, WhenFull};
 use super::storage::{Change, Found};
-use super::{Reassembler, edits, firewall_mark};
+use super::{Reassembler, edits};
 use crate::extension::{Call, Counter, Halt, Waiting};
 use crate::packet::headers::tcp::flags::{FIN, RST, SYN, URG};
 use nearstate_store::SlotId;
@@ -360,9 +360,8 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
         self.count_events(Call::count_commit);
         if new.summary.phase == Phase::Released && old.summary.phase != Phase::Released {
             self.call.count_commit(function.counts.released, 1);
-            if function.marks_firewall
-                && let Ok(Some(halt)) | Err(halt) =
-                    firewall_mark::set(self.call, &self.found, &tuple, new.summary.is_passed)
+            if let Ok(Some(halt)) | Err(halt) =
+                function.mark.set(self.call, &self.found, &tuple, new.summary.is_passed)
             {
                 return halt;
             }

@@ -4,6 +4,7 @@ use crate::extension::{Call, Halt, Local, Reason};
 use core::fmt::Debug;
 use core::panic::RefUnwindSafe;
 use nearstate_inspect::{Arrival, Direction, Notes, Packet, Stream};
+use nearstate_store::Key;
 
 /// Most bytes of a reader's state for one flow.
 pub const STATE_BYTES_MAX: usize = 400;
@@ -121,6 +122,12 @@ pub trait StreamReader: Debug + Send + Sync + RefUnwindSafe + 'static {
         Interest::More
     }
 
+    /// Whether the reader wants the packet's flow, whose entry would have this key.
+    #[doc(hidden)]
+    fn follows(&self, _call: &mut Call<'_>, _key: Key) -> Result<bool, Halt> {
+        Ok(true)
+    }
+
     /// Returns the room for bytes that the reader keeps beside a flow's state.
     #[doc(hidden)]
     fn notes<'m>(&self, _memory: &'m mut Self::Memory) -> Option<&'m mut Notes> {
@@ -152,7 +159,7 @@ pub trait StreamReader: Debug + Send + Sync + RefUnwindSafe + 'static {
 
     /// Returns after how many bytes the segments of a direction come without their stream.
     #[doc(hidden)]
-    fn depth_bytes(&self) -> u64 {
+    fn depth_bytes(&self, _state: &Self::State, _direction: Direction) -> u64 {
         u64::MAX
     }
 
