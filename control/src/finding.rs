@@ -53,8 +53,6 @@ pub enum Subject {
     Node(NodeId),
     /// Names do not resolve, or downloads of sets fail.
     Feeds,
-    /// Rules that decide on packets are not in force.
-    Policy,
 }
 
 impl Subject {
@@ -74,7 +72,6 @@ impl Subject {
             Self::Voters => "voters",
             Self::Services => "services",
             Self::Feeds => "feeds",
-            Self::Policy => "policy",
             Self::Node(_) => "nodes",
         }
     }

@@ -15,16 +15,15 @@ pub(super) fn parse<'a>(
 ) -> Result<&'a str, Placed> {
     let mut words = Words { rule, rest: rule };
     draft.info.action = words.read(action)?;
-    draft.is_silent = draft.info.action == Action::Pass;
     words.read(|word| protocol(word, draft))?;
-    draft.gate.source = words.end(sets, draft)?;
+    draft.gate.source = words.end(sets)?;
     draft.gate.is_symmetric = words.read(|word| match word {
         "->" => Ok(false),
         "<>" => Ok(true),
         "=>" => Err(Problem::unsupported("the arrow `=>`")),
         _ => Err(Problem::expected("`->` or `<>`", word)),
     })?;
-    draft.gate.destination = words.end(sets, draft)?;
+    draft.gate.destination = words.end(sets)?;
     Ok(words.rest.trim())
 }
 
@@ -47,15 +46,13 @@ impl Words<'_> {
         parse(word).map_err(|problem| problem.at(word, self.rule))
     }
 
-    fn end(&mut self, sets: &mut Sets<'_>, draft: &mut Draft<'_>) -> Result<End, Placed> {
-        let list = self.read(|word| sets.parse(word, Kind::Addresses))?;
-        draft.negates_addresses |= list.has_negation;
-        let addresses = if draft.info.action == Action::Pass { list.exact } else { list.wide };
-        Ok(End { addresses, ports: self.read(|word| sets.parse(word, Kind::Ports))?.wide })
+    fn end(&mut self, sets: &mut Sets<'_>) -> Result<End, Placed> {
+        let addresses = self.read(|word| sets.parse(word, Kind::Addresses))?;
+        Ok(End { addresses, ports: self.read(|word| sets.parse(word, Kind::Ports))? })
     }
 }
 
-pub(super) fn action(word: &str) -> Parsed<Action> {
+fn action(word: &str) -> Parsed<Action> {
     match &*word.to_ascii_lowercase() {
         "alert" => Ok(Action::Alert),
         "drop" => Ok(Action::Drop),
@@ -96,7 +93,6 @@ pub(super) fn applications(name: &str) -> Parsed<u32> {
         "http1" => Application::Http,
         "http2" => Application::Http2,
         "tls" | "ssl" => Application::Tls,
-        "quic" => Application::Quic,
         "dns" => Application::Dns,
         "ssh" => Application::Ssh,
         "smtp" => Application::Smtp,

@@ -1,14 +1,10 @@
 //! The keywords that describe a rule, and those that test its flow.
 
-use super::classes::Classes;
-use super::conditions::{self, Effect};
+use super::classes::class;
 use super::draft::Draft;
 use super::header::applications;
 use super::problem::{Parsed, Problem, quoted};
-use super::rule::{
-    Flowbit, FlowbitChange, FlowbitTest, Scope, UNKNOWN_CLIENT, UNKNOWN_FLOW, application_bit,
-    traits,
-};
+use super::rule::{Flowbit, FlowbitChange, FlowbitTest, Scope, application_bit, traits};
 use super::values::{first_word, negation, number, parts, unescaped, unquoted};
 use crate::alert::{Target, Threshold, ThresholdKind, Track};
 
@@ -16,12 +12,7 @@ use crate::alert::{Target, Threshold, ThresholdKind, Track};
 const METADATA_MAX: usize = 64;
 
 /// Applies the keyword. Returns false if it is of another kind.
-pub(super) fn apply(
-    draft: &mut Draft<'_>,
-    keyword: &str,
-    value: &str,
-    classes: &Classes,
-) -> Parsed<bool> {
+pub(super) fn apply(draft: &mut Draft<'_>, keyword: &str, value: &str) -> Parsed<bool> {
     let info = &mut draft.info;
     match keyword {
         "msg" => info.message = unescaped(unquoted(value)?),
@@ -31,8 +22,8 @@ pub(super) fn apply(
         "rev" => info.rev = number(value.trim_matches('"'))?,
         "priority" => draft.priority = Some(number(value)?),
         "classtype" => {
-            let class = classes.get(&value.to_ascii_lowercase());
-            (info.category, info.severity) = (class.description, class.priority);
+            let class = class(&value.to_ascii_lowercase());
+            (info.category, info.severity) = (class.description.to_owned(), class.priority);
         }
         "reference" => info.references.push(unescaped(value)),
         "metadata" => {
@@ -51,21 +42,12 @@ pub(super) fn apply(
         "detection_filter" => {
             info.threshold = Some(threshold(value, Some(ThresholdKind::DetectionFilter))?);
         }
-        "noalert" | "alert" => draft.is_silent = keyword == "noalert",
-        // The choice of the first test never changes a result.
-        "prefilter" => {}
-        "bypass" => draft.effects.push(Effect::Bypass),
-        "flowint" => conditions::flowint(draft, value)?,
-        "xbits" => conditions::xbits(draft, value)?,
+        "noalert" => draft.is_silent = true,
         "flow" => parts(value).try_for_each(|part| flow(draft, part))?,
         "flowbits" => flowbits(draft, value)?,
         "app-layer-protocol" => {
             let (is_negated, name) = negation(value);
-            let named = match &*name.to_ascii_lowercase() {
-                "failed" => UNKNOWN_CLIENT | UNKNOWN_FLOW,
-                name => applications(name)?,
-            };
-            draft.tests_detection = true;
+            let named = applications(&name.to_ascii_lowercase())?;
             let others = !named & !application_bit(None);
             draft.gate.applications &= if is_negated { others } else { named };
         }
@@ -82,7 +64,7 @@ fn target(value: &str) -> Parsed<Target> {
     }
 }
 
-pub(super) fn threshold(value: &str, mut kind: Option<ThresholdKind>) -> Parsed<Threshold> {
+fn threshold(value: &str, mut kind: Option<ThresholdKind>) -> Parsed<Threshold> {
     let mut track = None;
     let mut count = None;
     let mut seconds = None;
@@ -116,7 +98,7 @@ fn flow(draft: &mut Draft<'_>, part: &str) -> Parsed<()> {
         "to_client" | "from_server" => draft.allow(traits::DIRECTIONS, traits::TO_CLIENT),
         "established" => draft.allow(traits::STATES, traits::ESTABLISHED),
         "not_established" => draft.allow(traits::STATES, traits::NOT_ESTABLISHED),
-        "stateless" => draft.is_stateless = true,
+        "stateless" => {}
         "only_stream" => draft.scope = Some(Scope::Stream),
         "no_stream" => draft.scope = Some(Scope::Packet),
         "only_frag" | "no_frag" => return Err(Problem::unsupported(quoted(part))),

@@ -12,7 +12,6 @@ use nearstate_store::Address;
 pub(crate) enum Kind {
     Addresses,
     Ports,
-    Domains,
 }
 
 impl Kind {
@@ -20,7 +19,6 @@ impl Kind {
         match self {
             Self::Addresses => "addresses",
             Self::Ports => "ports",
-            Self::Domains => "domains",
         }
     }
 }
