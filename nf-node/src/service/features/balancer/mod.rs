@@ -101,7 +101,7 @@ impl Feature for Balancer {
                 }
                 Question::FindingsOn(targets) => {
                     let answer = encode(&self.findings_on(&targets));
-                    self.board.disputed.send_replace(targets);
+                    self.board.dispute(targets);
                     return Ok(answer);
                 }
                 Question::BackendCensus { further } => LiveAnswer::BackendCensus(

@@ -45,8 +45,38 @@ type Orders = BTreeMap<Target, Order>;
 pub(super) struct Board {
     /// What this node's probes have found.
     pub(super) findings: watch::Sender<AllFindings>,
-    /// The backends that another prober has last asked about, because it doubts their verdicts.
-    pub(super) disputed: watch::Sender<Vec<Target>>,
+    pub(super) disputed: watch::Sender<Disputes>,
+}
+
+impl Board {
+    /// Notes that another prober doubts the verdicts on these backends.
+    pub(super) fn dispute(&self, targets: Vec<Target>) {
+        self.disputed.send_if_modified(|all| all.add(targets, Instant::now()));
+    }
+}
+
+/// A dispute has ended after this time without a question. A prober asks again within a second.
+const DISPUTE_END: Duration = Duration::from_secs(2);
+
+/// The backends with a verdict that another prober doubts.
+#[derive(Default)]
+pub(super) struct Disputes {
+    last_asked: BTreeMap<Target, Instant>,
+    /// Only these get an early probe. Otherwise a node that always disagrees would lower `fall`.
+    newest: Vec<Target>,
+}
+
+impl Disputes {
+    /// Notes a question. Returns whether a dispute begins with it.
+    pub(super) fn add(&mut self, mut targets: Vec<Target>, now: Instant) -> bool {
+        self.last_asked.retain(|_, asked| now < *asked + DISPUTE_END);
+        targets.retain(|target| self.last_asked.insert(*target, now).is_none());
+        let begins = !targets.is_empty();
+        if begins {
+            self.newest = targets;
+        }
+        begins
+    }
 }
 
 /// Returns the backends of a tenant that have a check.
@@ -170,7 +200,7 @@ async fn keep_probing(target: Target, order: Order, Board { findings, disputed }
     loop {
         // So a verdict waits for the earliest prober, and not for the second.
         let is_disputed = async {
-            while disputed.changed().await.is_ok() && !disputed.borrow().contains(&target) {}
+            while disputed.changed().await.is_ok() && !disputed.borrow().newest.contains(&target) {}
         };
         tokio::select! {
             _ = turns.tick() => {}

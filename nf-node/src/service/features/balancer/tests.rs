@@ -3,7 +3,7 @@
 
 use super::Target;
 use super::probe::probe;
-use super::prober::{Board, Order, follow_orders};
+use super::prober::{Board, Disputes, Order, follow_orders};
 use crate::service::features::sockets::Network;
 use crate::service::messages::backends::{BackendId, Finding, ProbeFailure::*};
 use core::net::SocketAddr;
@@ -212,8 +212,24 @@ async fn a_dispute_brings_the_last_probe_of_a_streak_forward() {
     orders.send_replace([(target, order)].into());
     drop(listener.accept().await.unwrap());
     assert!(board.findings.borrow().is_empty());
-    board.disputed.send_replace(vec![target]);
+    board.dispute(vec![target]);
     drop(listener.accept().await.unwrap());
     let mut found = board.findings.subscribe();
     assert!(found.wait_for(|all| !all.is_empty()).await.unwrap()[&target].is_err());
+}
+
+#[tokio::test]
+async fn a_node_that_keeps_disagreeing_begins_only_one_dispute() {
+    let target = |port| {
+        let backend = format!("6/192.0.2.1:80/10.0.0.2:{port}").try_into().unwrap();
+        Target { tenant: 0, backend }
+    };
+    let start = tokio::time::Instant::now();
+    let at = |seconds| start + core::time::Duration::from_secs(seconds);
+    let mut disputes = Disputes::default();
+    for second in 0..10 {
+        assert_eq!(disputes.add(vec![target(1)], at(second)), second == 0);
+    }
+    assert!(disputes.add(vec![target(1), target(2)], at(10)));
+    assert!(disputes.add(vec![target(1)], at(12)));
 }
