@@ -53,6 +53,8 @@ pub enum Subject {
     Node(NodeId),
     /// Names do not resolve, or downloads of sets fail.
     Feeds,
+    /// Rules that decide on packets are not in force.
+    Policy,
 }
 
 impl Subject {
@@ -72,6 +74,7 @@ impl Subject {
             Self::Voters => "voters",
             Self::Services => "services",
             Self::Feeds => "feeds",
+            Self::Policy => "policy",
             Self::Node(_) => "nodes",
         }
     }

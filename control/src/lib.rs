@@ -96,6 +96,7 @@ pub use functions::{
 pub use live::alerts::{AlertList, RecentAlert, SignatureReport};
 pub use live::counters::{CounterPage, FunctionCounter};
 pub use live::cursor::{AlertCursor, CursorError, DropCursor, FlowCursor};
+pub use live::domains::DomainReport;
 pub use live::drops::{DropList, RecentDrop};
 pub use live::flows::{FlowList, LiveFlow};
 pub use live::loads::{ClusterLoad, NodeLoad};

@@ -2,6 +2,7 @@
 //!
 //! The packet path creates and copies alerts, so only their shared rule is on the heap.
 
+mod community_id;
 mod eve;
 
 use crate::buffer::Application;
@@ -34,6 +35,14 @@ pub enum Action {
     Reject,
     /// Ends the inspection without a report.
     Pass,
+}
+
+impl Action {
+    /// Whether the packet does not pass.
+    #[doc(hidden)]
+    pub const fn drops(self) -> bool {
+        matches!(self, Self::Drop | Self::Reject)
+    }
 }
 
 /// The end of a packet that a rule names as the target of the attack.
@@ -193,7 +202,17 @@ impl Detail {
         self.set_name(Application::Tls, bytes);
     }
 
-    fn set_name(&mut self, application: Application, bytes: &[u8]) {
+    pub(crate) fn set_quic_sni(&mut self, bytes: &[u8]) {
+        self.set_name(Application::Quic, bytes);
+    }
+
+    #[doc(hidden)]
+    pub fn name(&self) -> &[u8] {
+        &self.name
+    }
+
+    #[doc(hidden)]
+    pub fn set_name(&mut self, application: Application, bytes: &[u8]) {
         self.named_by = Some(application);
         self.name = cut_off(bytes);
     }
@@ -205,6 +224,14 @@ impl Detail {
 
 fn cut_off<const BYTES_MAX: usize>(bytes: &[u8]) -> ArrayVec<u8, BYTES_MAX> {
     ArrayVec::try_from(&bytes[..bytes.len().min(BYTES_MAX)]).unwrap_or_default()
+}
+
+/// Who learns of the firewall's decision on a domain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Audience {
+    Report,
+    ReportAndFile,
 }
 
 /// The report of one match.
@@ -235,6 +262,12 @@ pub struct Alert {
     pub detail: Detail,
     /// The number of the flow's tenant, or 0.
     pub tenant: u16,
+    /// The protocol, if this is no alert but the log of a message. It then has an empty rule.
+    #[doc(hidden)]
+    pub logged: Option<Application>,
+    /// Set if the firewall has judged that message's domain. The rule then describes its rule.
+    #[doc(hidden)]
+    pub of_firewall: Option<Audience>,
 }
 
 impl Alert {
@@ -256,6 +289,8 @@ impl Alert {
             is_blocked: false,
             detail: Detail::default(),
             tenant: 0,
+            logged: None,
+            of_firewall: None,
         }
     }
 }

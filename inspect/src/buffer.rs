@@ -22,6 +22,7 @@ pub enum Application {
     Ntp,
     Snmp,
     Tftp,
+    Quic,
 }
 
 /// A part of a message. Each has the meaning of Suricata's sticky buffer with this name.
@@ -61,4 +62,17 @@ pub enum Buffer {
     HttpRequestBody,
     HttpResponseBody,
     FileData,
+    QuicSni,
+    QuicVersion,
+    Ja3Hash,
+    Ja3String,
+    Ja3sHash,
+    Ja3sString,
+    Ja4Hash,
+    /// The word of `ssl_state` for a hello.
+    #[doc(hidden)]
+    TlsState,
+    /// The two bytes of the version that a hello prefers.
+    #[doc(hidden)]
+    TlsVersion,
 }

@@ -5,6 +5,7 @@
 
 mod alert;
 mod buffer;
+mod byte_set;
 mod engine;
 mod generate;
 mod input;
@@ -12,9 +13,15 @@ mod literals;
 mod protocols;
 mod rules;
 
-pub use alert::{Action, Alert, Detail, RuleInfo, Target, Threshold, ThresholdKind, Track};
+pub use alert::{
+    Action, Alert, Audience, Detail, RuleInfo, Target, Threshold, ThresholdKind, Track,
+};
 pub use buffer::{Application, Buffer};
-pub use engine::{CONTEXT_BYTES, Engine, FlowState, LIMIT_NAMES, Match, Scratch};
+pub use byte_set::ByteSet;
+pub use engine::{
+    CONTEXT_BYTES, Engine, FlowState, LIMIT_NAMES, Match, Scratch, XbitKey, XbitUse, Xbits,
+};
 pub use generate::generate_rules;
 pub use input::{Arrival, Direction, Header, Packet, STREAM_READ_BYTES_MAX, Stream};
-pub use rules::{RuleFile, RuleSet, RulesError, Skipped, Variables};
+pub use protocols::{Notes, domains};
+pub use rules::{RuleFile, RuleSet, RulesError, SideFiles, Skipped, Variables};

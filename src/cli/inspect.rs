@@ -13,8 +13,8 @@ use std::process::ExitCode;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Each alert is a line of EVE JSON on standard output, with the time of its packet. Skipped rules \
-and a summary go to standard error. The command only watches: `drop` and `reject` act as `alert`. \
-The exit code is 0 with and without alerts.
+and a summary go to standard error. The command only watches: `drop` and `reject` act as `alert`, \
+with the key `would_block`. The exit code is 0 with and without alerts.
 
   nearstate inspect --rules local.rules --pcap capture.pcap
   nearstate inspect --rules a.rules --rules b.rules --var HOME_NET=10.1.0.0/16 --pcap capture.pcap
@@ -23,6 +23,19 @@ pub(super) struct InspectArgs {
     /// A file of rules in Suricata's syntax; repeat the flag for more files
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, required = true)]
     rules: Vec<PathBuf>,
+    /// A file that a rule loads as a dataset; may be repeated
+    #[arg(long = "dataset", value_name = "FILE", value_hint = ValueHint::FilePath)]
+    datasets: Vec<PathBuf>,
+    /// Suricata's threshold.config
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    threshold_file: Vec<PathBuf>,
+    /// Suricata's classification.config
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    classification_file: Vec<PathBuf>,
+    /// Also print the hellos, requests or queries of these protocols
+    #[arg(long, value_name = "PROTOCOLS", value_delimiter = ',', conflicts_with = "nodes")]
+    #[arg(value_parser = ["tls", "quic", "http", "dns"])]
+    log: Vec<String>,
     /// The capture: pcap or pcapng, also .gz; - reads standard input
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pcap: PathBuf,
@@ -34,7 +47,7 @@ pub(super) struct InspectArgs {
     #[arg(long, value_enum, default_value_t = Midstream::Inspect)]
     #[arg(num_args = 0..=1, default_missing_value = "inspect")]
     midstream: Midstream,
-    /// End the inspection of a connection after so many bytes in one direction; 0 never ends it
+    /// Reassemble so many bytes of each direction, and then inspect single packets; 0 for all
     /// [default: 1048576]
     #[arg(long, value_name = "BYTES")]
     depth: Option<u32>,
@@ -72,6 +85,13 @@ fn parse_variable(text: &str) -> Result<(String, String), &'static str> {
 pub(super) fn run(args: InspectArgs) -> CommandResult {
     let mut settings = InspectSettings::default();
     settings.rules = args.rules;
+    settings.side_files = [
+        ("dataset_files", args.datasets),
+        ("threshold_file", args.threshold_file),
+        ("classification_file", args.classification_file),
+    ]
+    .into();
+    settings.log = args.log;
     settings.variables = args.variables.into_iter().collect();
     settings.midstream = args.midstream;
     settings.depth_bytes = args.depth;

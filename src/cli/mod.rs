@@ -36,8 +36,8 @@ mod watch;
 
 use clap::{Parser, Subcommand};
 use cluster::{
-    backends, capacity, config, drain, edge, forget, rebalance, reload, replicas, routing, rules,
-    sets, shards, slots, status, tenant, upgrade, usage,
+    backends, capacity, config, domains, drain, edge, forget, rebalance, reload, replicas, routing,
+    rules, sets, shards, slots, status, tenant, upgrade, usage,
 };
 use flow::{end, explain, trace};
 use serde::Serialize;
@@ -92,6 +92,8 @@ enum Command {
     Config(config::ConfigCommand),
     /// List the firewall's rules with their counters
     Rules(rules::RulesArgs),
+    /// List the domains that the firewall has denied, logged or learned
+    Domains(domains::DomainsArgs),
     /// Show and change the named sets of addresses and ports, while packets flow
     #[command(subcommand)]
     Sets(sets::SetsCommand),
@@ -221,6 +223,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Ready(args) => ready::run(&args),
         Command::Status(args) => block_on(status::run(&args)),
         Command::Config(command) => block_on(config::run(&command)),
+        Command::Domains(args) => block_on(domains::run(&args)),
         Command::Rules(args) => block_on(rules::run(&args)),
         Command::Sets(command) => block_on(sets::run(&command)),
         Command::Tenant(command) => block_on(tenant::run(&command)),

@@ -25,6 +25,7 @@ impl ClusterStatus {
             self.services_down(),
             self.backends_down(),
             self.failing_feeds(),
+            self.skipped_verdicts(),
             self.changing_voters(),
             self.awaited_voters(),
         ];
@@ -98,11 +99,27 @@ impl ClusterStatus {
         })
     }
 
-    fn failing_feeds(&self) -> Option<Finding> {
+    /// Lists what follows this prefix in the counters of any node.
+    fn named_after(&self, prefix: &str) -> Option<String> {
         let counters = self.reports().flat_map(|(_, report)| &report.counters);
-        let failing = counters.filter_map(|(name, _)| name.strip_prefix("feed_fails:"));
-        let failing = Vec::from_iter(failing.collect::<BTreeSet<_>>()).join(", ");
-        (!failing.is_empty()).then(|| {
+        let names = BTreeSet::from_iter(counters.filter_map(|(name, _)| name.strip_prefix(prefix)));
+        (!names.is_empty()).then(|| Vec::from_iter(names).join(", "))
+    }
+
+    fn skipped_verdicts(&self) -> Option<Finding> {
+        Some(Finding::warning(
+            Subject::Policy,
+            format!(
+                "ips skips rules that drop or pass, for {}.",
+                self.named_after("verdicts_skipped:")?
+            ),
+            "So the policy is not the written one. Correct or remove the rules that `nearstate \
+             config diff` names, and set `unsupported = \"refuse\"`.",
+        ))
+    }
+
+    fn failing_feeds(&self) -> Option<Finding> {
+        self.named_after("feed_fails:").map(|failing| {
             Finding::warning(
                 Subject::Feeds,
                 format!("Lookups or downloads fail for {failing}."),
@@ -525,6 +542,7 @@ mod tests {
         for (counter, severity, words) in [
             ("service_down:tcp 203.0.113.80:80", Critical, "backends of tcp 203.0.113.80:80 are"),
             ("backends_down", Warning, "fail at 1 backend."),
+            ("verdicts_skipped:shop", Warning, "drop or pass, for shop."),
             ("feed_fails:@bad", Warning, "fail for @bad."),
             ("probes_failing", Warning, "backends that get flows"),
             ("settings_unusable", Critical, "cannot use"),

@@ -6,6 +6,7 @@
 pub(crate) mod alerts;
 pub(crate) mod counters;
 pub(crate) mod cursor;
+pub(crate) mod domains;
 pub(crate) mod drops;
 pub(crate) mod flows;
 pub(crate) mod loads;

@@ -28,7 +28,7 @@ impl Alert {
         let mut line = Object::default();
         line.text("timestamp", &timestamp(at));
         line.number("flow_id", self.flow_id & FLOW_ID_MASK);
-        line.text("event_type", "alert");
+        line.text("event_type", self.logged.map_or("alert", application_name));
         self.write_end(&mut line, self.source, ["src_ip", "src_port"]);
         self.write_end(&mut line, self.destination, ["dest_ip", "dest_port"]);
         line.text("proto", &protocol_name(self.protocol));
@@ -36,14 +36,22 @@ impl Alert {
             line.number("icmp_type", kind);
             line.number("icmp_code", code);
         }
-        line.object("alert", self.rule_object());
-        write_detail(&mut line, &self.detail);
+        self.community_id().inspect(|id| line.text("community_id", id));
+        if self.of_firewall.is_some() {
+            let mut decision = Object::default();
+            self.write_action(&mut decision);
+            decision.bytes("rule", self.rule.message.as_bytes());
+            line.object("firewall", decision);
+        } else if self.logged.is_none() {
+            line.object("alert", self.rule_object());
+        }
+        write_detail(&mut line, &self.detail, self.logged.is_some());
         if let Some(application) = self.application {
             line.text("app_proto", application_name(application));
         }
         let is_to_server = self.direction == Direction::ToServer;
         line.text("direction", if is_to_server { "to_server" } else { "to_client" });
-        line.text("alert_id", &format!("{:016x}", self.id));
+        line.text(self.logged.map_or("alert_id", |_| "event_id"), &format!("{:016x}", self.id));
         if let Some(host) = host {
             line.text("host", host);
         }
@@ -60,10 +68,17 @@ impl Alert {
         }
     }
 
+    fn write_action(&self, object: &mut Object) {
+        object.text("action", if self.is_blocked { "blocked" } else { "allowed" });
+        if self.rule.action.drops() && !self.is_blocked {
+            object.json("would_block", "true");
+        }
+    }
+
     fn rule_object(&self) -> Object {
         let rule = &*self.rule;
         let mut object = Object::default();
-        object.text("action", if self.is_blocked { "blocked" } else { "allowed" });
+        self.write_action(&mut object);
         object.number("gid", rule.gid);
         object.number("signature_id", rule.sid);
         object.number("rev", rule.rev);
@@ -99,7 +114,7 @@ fn metadata_object(pairs: &[(String, String)]) -> Object {
     object
 }
 
-fn write_detail(line: &mut Object, detail: &Detail) {
+fn write_detail(line: &mut Object, detail: &Detail, is_logged: bool) {
     let mut http = Object::default();
     http.bytes("hostname", detail.name_in(Application::Http));
     http.bytes("url", &detail.url);
@@ -110,14 +125,17 @@ fn write_detail(line: &mut Object, detail: &Detail) {
     }
     line.object("http", http);
 
-    let mut tls = Object::default();
-    tls.bytes("sni", detail.name_in(Application::Tls));
-    line.object("tls", tls);
+    for application in [Application::Tls, Application::Quic] {
+        let mut hello = Object::default();
+        hello.bytes("sni", detail.name_in(application));
+        line.object(application_name(application), hello);
+    }
 
     if detail.named_by == Some(Application::Dns) {
         let name = quoted(&text_of(&detail.name));
-        let query = format!(r#"{{"type":"query","rrname":{name}}}"#);
-        line.json("dns", &format!(r#"{{"version":2,"query":[{query}]}}"#));
+        let query = format!(r#""type":"query","rrname":{name}"#);
+        let members = if is_logged { query } else { format!(r#""query":[{{{query}}}]"#) };
+        line.json("dns", &format!(r#"{{"version":2,{members}}}"#));
     }
 }
 
@@ -226,6 +244,7 @@ const fn application_name(application: Application) -> &'static str {
         Application::Http => "http",
         Application::Http2 => "http2",
         Application::Tls => "tls",
+        Application::Quic => "quic",
         Application::Dns => "dns",
         Application::Ssh => "ssh",
         Application::Smtp => "smtp",

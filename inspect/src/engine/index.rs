@@ -3,11 +3,14 @@
 use super::groups::Groups;
 use super::patterns::{Chooser, PATTERN_BYTES_MAX, Pattern};
 use super::view::View;
-use crate::buffer::Buffer;
+use crate::alert::Action;
+use crate::buffer::{Application, Buffer};
 use crate::input::Direction;
 use crate::literals::{Literal, Literals};
 use crate::rules::RuleSet;
-use crate::rules::rule::{Gate, Rule, Scope, Section, direction_trait, traits};
+use crate::rules::rule::{
+    Gate, Rule, Scope, Section, UNKNOWN_FLOW, application_bit, direction_trait, traits,
+};
 
 /// A rule in a table. The gate is a copy, so most rules are refused without a further load.
 #[derive(Clone, Copy)]
@@ -107,6 +110,11 @@ pub(super) struct Index {
     pub(super) needs_turns: bool,
     /// Whether a rule for streams waits for the application.
     pub(super) needs_application: bool,
+    /// Whether a rule without contents raises alerts, which only the names in messages explain.
+    pub(super) needs_names: bool,
+    /// Whether a rule depends on a failure of the detection.
+    pub(super) needs_failures: bool,
+    pub(super) needs_quic: bool,
 }
 
 impl Index {
@@ -131,7 +139,18 @@ impl Index {
         };
         let directions = [Direction::ToServer, Direction::ToClient];
         let of_streams = || set.rules.iter().filter(|rule| rule.scope.is_of_streams());
+        let of_applications = || set.rules.iter().filter(|rule| rule.gate.needs_application());
+        let is_plain =
+            |rule: &&Rule| !rule.is_silent && rule.sections.is_empty() && rule.fields.is_empty();
+        let quic = application_bit(Some(Application::Quic)) | UNKNOWN_FLOW;
+        let mut naming = of_applications().chain(set.rules.iter().filter(is_plain));
         Self {
+            needs_names: set.rules.iter().any(|rule| is_plain(&rule)),
+            needs_failures: of_applications().any(|it| {
+                it.info.action == Action::Pass || it.gate.applications & UNKNOWN_FLOW != 0
+            }),
+            needs_quic: naming
+                .any(|it| it.gate.applications & quic != 0 && it.gate.traits & traits::UDP != 0),
             shelves: Stage::ALL.map(|stage| directions.map(|direction| shelf(stage, direction))),
             needs_turns: of_streams().filter_map(Rule::payload).any(|section| section.is_anchored),
             needs_application: of_streams().any(|rule| rule.gate.needs_application()),

@@ -8,7 +8,7 @@ pub(super) enum Limit {
     Steps,
     /// A packet has more matches than are reported.
     Matches,
-    /// A flow has no room for another flowbit.
+    /// A flow has no room for another flowbit or flowint.
     Flowbits,
 }
 

@@ -260,6 +260,11 @@ impl<'a> Run<'a> {
                 };
                 holds.then_some(cursor)
             }
+            Check::In(set) => {
+                let Text { bytes, missing_bytes, has_end } = self.text;
+                let is_member = missing_bytes == 0 && has_end && set.contains(bytes);
+                (!bytes.is_empty() && is_member != step.is_negated).then_some(cursor)
+            }
             Check::Size(interval) => {
                 let is_final = self.text.has_end || interval.high == u32::MAX;
                 let size = (self.length() - self.origin()) as u64;

@@ -37,6 +37,8 @@ struct PendingMatch {
 pub(super) struct Pending {
     messages: Vec<PendingMessage>,
     matches: Vec<PendingMatch>,
+    /// The names in the packet's last message, for the alerts of rules without a buffer.
+    pub(super) last: Option<Detail>,
 }
 
 impl Pending {
@@ -44,12 +46,13 @@ impl Pending {
         Self {
             messages: Vec::with_capacity(MESSAGES_MAX),
             matches: Vec::with_capacity(MATCHES_MAX),
+            last: None,
         }
     }
 
     pub(super) fn detail(&self, message: Option<usize>) -> Detail {
         let message = message.and_then(|index| self.messages.get(index));
-        message.map(|message| message.detail.clone()).unwrap_or_default()
+        message.map(|it| &it.detail).or(self.last.as_ref()).cloned().unwrap_or_default()
     }
 }
 
@@ -61,11 +64,12 @@ fn instances<'a>(message: &'a Message<'_>, buffer: Buffer) -> impl Iterator<Item
     (0..).map_while(move |instance| message.get(buffer, instance))
 }
 
-fn detail_of(message: &mut Message<'_>) -> Detail {
+pub(super) fn detail_of(message: &mut Message<'_>) -> Detail {
     type Setter = fn(&mut Detail, &[u8]);
     let parts: &[(Buffer, Setter)] = match message.application() {
         Application::Dns => &[(Buffer::DnsQuery, Detail::set_dns_rrname)],
         Application::Tls => &[(Buffer::TlsSni, Detail::set_tls_sni)],
+        Application::Quic => &[(Buffer::QuicSni, Detail::set_quic_sni)],
         _ => &[
             (Buffer::HttpHost, Detail::set_http_hostname),
             (Buffer::HttpUriRaw, Detail::set_http_url),
@@ -90,6 +94,10 @@ impl Inspection<'_> {
             return;
         }
         let engine = self.engine;
+        self.log(message);
+        if engine.index.needs_names && !message.is_body() {
+            self.work.pending.last = Some(detail_of(message));
+        }
         self.view.application = application_bit(Some(message.application()));
         let stage = if message.is_body() { Stage::Body } else { Stage::Head };
         let shelf = engine.index.shelf(stage, &self.view);
@@ -103,15 +111,14 @@ impl Inspection<'_> {
             if !self.matches_message(engine.rule(index), message) {
                 continue;
             }
-            let Pending { messages, matches } = &self.work.pending;
+            let Pending { messages, matches, .. } = &self.work.pending;
             if matches.len() == MATCHES_MAX || (!is_pending && messages.len() == MESSAGES_MAX) {
                 self.report_pending(None);
                 is_pending = false;
             }
-            let Pending { messages, matches } = &mut self.work.pending;
+            let Pending { messages, matches, .. } = &mut self.work.pending;
             if !core::mem::replace(&mut is_pending, true) {
-                let offset =
-                    self.view.arrival.map_or_else(|| self.view.stamp(), |_| message.offset());
+                let offset = self.view.offset_of(message);
                 let body = message.is_body().then(|| message.window());
                 messages.push(PendingMessage { offset, body, detail: detail_of(message) });
             }
@@ -214,16 +221,17 @@ impl Inspection<'_> {
     /// Tests the rest of each waiting rule, and reports it.
     pub(super) fn report_pending(&mut self, mut stream: Option<&mut dyn Stream>) {
         for index in 0..self.work.pending.matches.len() {
-            let PendingMatch { rule, message } = self.work.pending.matches[index];
+            let PendingMatch { rule: index, message } = self.work.pending.matches[index];
             let PendingMessage { offset, body, .. } = self.work.pending.messages[message];
-            let rule = self.engine.rule(rule);
+            let rule = self.engine.rule(index);
             if self.marks.has_flowbits_of(rule)
                 && rule
                     .payload()
                     .is_none_or(|section| self.matches_raw(section, offset, &mut stream))
+                && self.has_conditions_of(rule)
                 && body.is_none_or(|body| self.is_first_in_body(rule, offset, body))
             {
-                self.report(rule, Place { offset, is_of_flow: true, message: Some(message) });
+                self.report(index, Place { offset, is_of_flow: true, message: Some(message) });
             }
         }
         self.work.pending.matches.clear();

@@ -4,33 +4,40 @@
 //! One search for literals in each buffer names the few rules that are worth a full test.
 
 mod candidates;
+mod conditions;
 mod expressions;
 mod flow;
 mod groups;
 mod index;
 mod limits;
+mod log;
 mod matcher;
 mod messages;
 mod numbers;
+mod order;
 mod patterns;
 mod payload;
 mod report;
 mod transforms;
 mod view;
+mod xbits;
 
 pub use flow::FlowState;
 pub use limits::LIMIT_NAMES;
 pub use report::Match;
+pub use xbits::{XbitKey, XbitUse, Xbits};
 
 use crate::alert::RuleInfo;
+use crate::buffer::Application;
 use crate::input::{Arrival, Packet, Stream};
-use crate::protocols::{Message, ProtocolScratch};
-use crate::rules::rule::{Rule, traits};
+use crate::protocols::{Message, Notes, ProtocolScratch, ProtocolState, Unknown};
+use crate::rules::rule::{Rule, UNKNOWN_CLIENT, UNKNOWN_FLOW, application_bit, traits};
 use crate::rules::{RuleSet, Skipped};
 use candidates::Candidates;
 use core::fmt;
 use flow::Marks;
 use index::Index;
+use log::Log;
 use matcher::Matcher;
 use messages::Pending;
 use report::Report;
@@ -61,6 +68,8 @@ struct Work {
     matcher: Matcher,
     pending: Pending,
     report: Report,
+    xbits: Xbits,
+    log: Log,
 }
 
 /// The inspection of one packet.
@@ -75,7 +84,7 @@ impl Engine {
     /// Builds the tables for the search.
     #[must_use]
     pub fn new(mut set: RuleSet) -> Self {
-        set.rules.sort_by_key(rank);
+        set.rules.sort_by_cached_key(order::rank);
         Self { index: Index::new(&set), set, identity: Arc::new(()) }
     }
 
@@ -96,6 +105,12 @@ impl Engine {
         self.set.skipped_total()
     }
 
+    /// Returns how many of them may drop or pass, and so change the policy.
+    #[doc(hidden)]
+    pub fn skipped_verdicts(&self) -> usize {
+        self.set.skipped_verdicts
+    }
+
     /// Returns the size of the rules and their tables, without scratches.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
@@ -110,8 +125,12 @@ impl Engine {
             matcher: Matcher::new(self.set.expressions.len()),
             pending: Pending::new(),
             report: Report::new(),
+            xbits: Xbits::default(),
+            log: Log::default(),
         };
-        Scratch { identity: Arc::clone(&self.identity), protocols: ProtocolScratch::new(), work }
+        let mut protocols = ProtocolScratch::new();
+        protocols.reads_quic = self.index.needs_quic;
+        Scratch { identity: Arc::clone(&self.identity), protocols, work }
     }
 
     /// Inspects one packet, and leaves the result in the scratch.
@@ -129,7 +148,13 @@ impl Engine {
             *scratch = self.scratch();
         }
         let Scratch { protocols, work, .. } = scratch;
+        protocols.notes.begin();
         work.report.clear();
+        work.log.messages.clear();
+        work.pending.last = None;
+        if !work.xbits.are_stored {
+            work.xbits.uses.clear();
+        }
         work.matcher.limits = Default::default();
         if state.is_passed() {
             return;
@@ -147,18 +172,19 @@ impl Engine {
         if stream.is_some() || is_datagram {
             inspection.work.matcher.limits.add_of_parsers(protocols.limits_reached());
         }
+        inspection.note_protocol(protocol);
         // As in Suricata, the rules for messages see the flowbits that the other rules have set.
         match stream {
             Some((arrival, stream)) => {
-                inspection.try_segment(protocol.application(), arrival, stream);
+                inspection.try_segment(arrival, stream);
                 inspection.report_pending(Some(stream));
             }
             None => {
-                inspection.try_packet(protocol.application());
+                inspection.try_packet();
                 inspection.report_pending(None);
             }
         }
-        work.report.finish(marks);
+        inspection.finish();
     }
 
     fn rule(&self, index: u32) -> &Rule {
@@ -166,17 +192,40 @@ impl Engine {
     }
 }
 
-/// Orders the rules so that those that set flowbits come before those that test them.
-fn rank(rule: &Rule) -> [u8; 2] {
-    let stage = match (rule.flowbit_changes.is_empty(), rule.flowbit_tests.is_empty()) {
-        (false, true) => 0,
-        (false, false) => 1,
-        (true, _) => 2,
-    };
-    [stage, rule.info.severity]
+impl Inspection<'_> {
+    /// Tells the rules for the packet what the detection has found.
+    fn note_protocol(&mut self, protocol: &ProtocolState) {
+        self.view.application = application_bit(protocol.application());
+        if self.engine.index.needs_failures {
+            if protocol.has_only_greeting() {
+                self.view.application = application_bit(None);
+            }
+            let unknown = protocol.unknown(self.view.packet, self.view.arrival);
+            self.marks.later.has_unknown_start |= unknown != Unknown::Nothing;
+            // Suricata has no signature for the answers of SMTP.
+            let is_unsigned = self.view.application == application_bit(Some(Application::Smtp))
+                && self.view.traits & traits::TO_CLIENT != 0;
+            if self.marks.later.has_unknown_start || is_unsigned {
+                self.view.application |= UNKNOWN_CLIENT;
+            }
+            if unknown == Unknown::Flow {
+                self.view.application |= UNKNOWN_FLOW;
+            }
+        }
+    }
 }
 
 impl Scratch {
+    #[doc(hidden)]
+    pub fn notes(&mut self) -> &mut Notes {
+        &mut self.protocols.notes
+    }
+
+    #[doc(hidden)]
+    pub fn xbits(&mut self) -> &mut Xbits {
+        &mut self.work.xbits
+    }
+
     /// Returns the matches of the last packet, with drops first. A `pass` hides all others.
     #[must_use]
     pub fn matches(&self) -> &[Match] {

@@ -75,7 +75,11 @@ fn pattern_of<'a>(section: &Section, content: &'a Content) -> Option<Pattern<'a>
             Transform::Lowercase | Transform::Uppercase | Transform::HeaderLowercase => {
                 is_caseless = true;
             }
-            Transform::StripWhitespace | Transform::CompressWhitespace | Transform::UrlDecode => {
+            Transform::StripWhitespace
+            | Transform::CompressWhitespace
+            | Transform::UrlDecode
+            | Transform::Md5
+            | Transform::Sha256 => {
                 return None;
             }
         }

@@ -10,7 +10,7 @@ use super::index::Stage;
 use super::matcher::{Text, Window};
 use super::report::Place;
 use super::{CONTEXT_BYTES, Inspection};
-use crate::buffer::Application;
+use crate::alert::Action;
 use crate::input::{Arrival, Direction, STREAM_READ_BYTES_MAX, Stream};
 use crate::rules::rule::{Rule, Scope, Section, application_bit, traits};
 use core::ops::Range;
@@ -53,25 +53,18 @@ fn window<'a>(
 
 impl Inspection<'_> {
     /// Tries the rules on a packet that adds nothing to a stream.
-    pub(super) fn try_packet(&mut self, application: Option<Application>) {
-        self.view.application = application_bit(application);
+    pub(super) fn try_packet(&mut self) {
         self.try_round(Round::All, None);
     }
 
     /// Tries the rules on a segment and on the stream around it.
-    pub(super) fn try_segment(
-        &mut self,
-        application: Option<Application>,
-        arrival: &Arrival,
-        stream: &mut dyn Stream,
-    ) {
-        self.view.application = application_bit(application);
+    pub(super) fn try_segment(&mut self, arrival: &Arrival, stream: &mut dyn Stream) {
         let is_to_client = self.view.packet.direction == Direction::ToClient;
         let is_turn = is_to_client != self.marks.turn.is_to_client && !arrival.ordered.is_empty();
         if is_turn && self.engine.index.needs_turns {
             self.marks.turn = Turn { is_to_client, offset: arrival.ordered.start };
         }
-        let late = self.late_bytes(application.is_some(), arrival);
+        let late = self.late_bytes(self.view.application != application_bit(None), arrival);
         let round = if late.is_some() { Round::First } else { Round::All };
         self.try_round(round, window(stream, &arrival.fresh, arrival.run.clone()).as_ref());
         let late = late.unwrap_or_default();
@@ -122,20 +115,38 @@ impl Inspection<'_> {
             candidates.search(table, [payload], view);
         }
         let indices = candidates.take();
-        let rules = indices.iter().map(|&index| engine.rule(index)).filter(|rule| round.has(rule));
-        let is_news = self.note_flow_rules(rules.clone());
-        for rule in rules {
-            let is_repeated =
-                rule.scope == Scope::Flow && !is_news[usize::from(rule.gate.needs_application())];
-            if !is_repeated
+        let rules = indices.iter().map(|&it| (it, engine.rule(it))).filter(|it| round.has(it.1));
+        let is_news = self.note_flow_rules(rules.clone().map(|it| it.1));
+        let of_ends = rules.clone().filter(|it| it.1.is_of_ends());
+        for (index, rule) in of_ends.chain(rules.filter(|it| !it.1.is_of_ends())) {
+            if self.is_due(rule, is_news[usize::from(rule.gate.needs_application())])
                 && self.marks.has_flowbits_of(rule)
                 && self.view.has_fields_of(rule)
                 && let Some(place) = self.place_of(rule, window)
+                && self.has_conditions_of(rule)
             {
-                self.report(rule, place);
+                self.report(index, place);
             }
         }
         self.work.candidates.give_back(indices);
+    }
+
+    /// Whether to try a rule that may have seen this flow or these bytes before.
+    fn is_due(&self, rule: &Rule, is_news: bool) -> bool {
+        let later = &self.marks.later;
+        match (rule.scope, rule.info.action) {
+            (Scope::Flow, Action::Alert) => is_news,
+            (Scope::Flow, Action::Pass) => is_news || !rule.is_tried_once,
+            (Scope::Flow, _) => {
+                is_news
+                    || later.has_hidden_drop
+                    || !rule.is_tried_once && !rule.conditions.is_empty()
+            }
+            (Scope::PacketOrStream, Action::Alert) => {
+                later.drops == 0 || self.view.arrival.is_some()
+            }
+            _ => true,
+        }
     }
 
     /// Returns whether other rules for whole flows match than before: without and with application.
@@ -173,7 +184,7 @@ impl Inspection<'_> {
             (_, None, _) => {}
         }
         let is_of_stream = rule.scope.is_of_streams() && self.view.traits & traits::TCP != 0;
-        place(self.view.stamp(), is_of_stream || rule.gate.needs_application())
+        place(self.view.stamp(), is_of_stream && rule.info.action != Action::Pass)
     }
 
     /// Returns the end of a new match in the window.

@@ -1,14 +1,14 @@
-//! Turns matching rules into the result for a packet: flowbits, the order of actions, and `pass`.
+//! Turns matching rules into the result for a packet: the order and the reach of actions.
 
 use super::Inspection;
-use super::flow::Marks;
 use super::limits::Limit;
 use crate::alert::{Action, Detail, RuleInfo};
-use crate::rules::rule::{FlowbitChange, Rule};
+use crate::buffer::Application;
+use crate::rules::rule::Scope;
 use std::sync::Arc;
 
 /// Most matches of one packet. A drop takes the place of an alert.
-const MATCHES_MAX: usize = 64;
+pub(super) const MATCHES_MAX: usize = 64;
 
 /// A rule that has matched.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,10 +22,13 @@ pub struct Match {
     pub offset: u64,
     /// Whether a drop or a pass holds for the rest of the flow.
     pub is_of_flow: bool,
-    /// Whether the match causes no alert, because its rule passes or has `noalert`.
+    /// Whether the match causes no alert, by `pass`, `noalert` or `suppress`.
     pub is_silent: bool,
     /// Names from the message.
     pub detail: Detail,
+    /// The protocol, if the message is only to be logged.
+    #[doc(hidden)]
+    pub logged: Option<Application>,
 }
 
 /// Where a rule has matched.
@@ -37,91 +40,124 @@ pub(super) struct Place {
     pub(super) message: Option<usize>,
 }
 
-pub(super) struct Report(Vec<Match>);
+pub(super) struct Report {
+    /// All but passes, until the packet is finished.
+    matches: Vec<Match>,
+    /// The pass with the lowest index. As in Suricata, it hides even one for the whole flow.
+    pass: Option<(u32, Match)>,
+    pub(super) seen: Seen,
+}
+
+/// The kinds of rules that have matched.
+#[derive(Default)]
+pub(super) struct Seen {
+    /// A drop of [`Scope::Flow`].
+    flow_drop: bool,
+    /// A pass that [needs a late protocol](Inspection::needs_late_protocol).
+    late_pass: bool,
+    /// A drop that does not.
+    firm_drop: bool,
+    pub(super) bypass: bool,
+}
 
 /// The lowest comes first, and never falls off.
 fn precedence(action: Action, is_of_flow: bool) -> u8 {
     let of_action = match action {
-        Action::Pass => 0,
-        Action::Drop => 2,
-        Action::Reject => 4,
-        Action::Alert => return 6,
+        Action::Drop => 0,
+        Action::Reject => 2,
+        Action::Alert | Action::Pass => return 4,
     };
     of_action + u8::from(!is_of_flow)
 }
 
 impl Report {
     pub(super) fn new() -> Self {
-        Self(Vec::with_capacity(MATCHES_MAX))
+        let matches = Vec::with_capacity(MATCHES_MAX);
+        Self { matches, pass: None, seen: Seen::default() }
     }
 
     pub(super) fn clear(&mut self) {
-        self.0.clear();
+        self.matches.clear();
+        self.seen = Seen::default();
     }
 
     pub(super) fn matches(&self) -> &[Match] {
-        &self.0
+        &self.matches
     }
 
-    pub(super) fn finish(&mut self, marks: &mut Marks) {
-        if let Some(first) = self.0.first().filter(|first| first.rule.action == Action::Pass) {
-            marks.is_passed = first.is_of_flow;
-            self.0.truncate(1);
+    fn drops(&self) -> bool {
+        self.matches.first().is_some_and(|it| it.rule.action.drops())
+    }
+
+    /// Returns false if a match has no room.
+    fn add(&mut self, found: Match) -> bool {
+        let rank = |it: &Match| precedence(it.rule.action, it.is_of_flow);
+        let at = self.matches.partition_point(|it| rank(it) <= rank(&found));
+        let has_room = self.matches.len() < MATCHES_MAX;
+        if at < MATCHES_MAX {
+            self.matches.truncate(MATCHES_MAX - 1);
+            self.matches.insert(at, found);
         }
-    }
-}
-
-impl Marks {
-    pub(super) fn has_flowbits_of(&self, rule: &Rule) -> bool {
-        let mut tests = rule.flowbit_tests.iter();
-        tests.all(|test| test.bits.iter().any(|bit| self.flowbits.contains(bit) == test.is_set))
-    }
-
-    /// Returns false if a flowbit has no room.
-    fn change_flowbit(&mut self, change: FlowbitChange) -> bool {
-        let (bit, is_set) = match change {
-            FlowbitChange::Set(bit) => (bit, true),
-            FlowbitChange::Unset(bit) => (bit, false),
-            FlowbitChange::Toggle(bit) => (bit, !self.flowbits.contains(&bit)),
-        };
-        if !is_set {
-            self.flowbits.retain(|other| *other != bit);
-        }
-        !is_set || self.flowbits.contains(&bit) || self.flowbits.try_push(bit).is_ok()
+        has_room
     }
 }
 
 impl Inspection<'_> {
     /// Applies a rule that has matched in all its conditions.
-    pub(super) fn report(&mut self, rule: &Rule, place: Place) {
-        let limits = &mut self.work.matcher.limits;
-        for change in &rule.flowbit_changes {
-            if !self.marks.change_flowbit(*change) {
-                limits.reach(Limit::Flowbits);
-            }
-        }
+    pub(super) fn report(&mut self, index: u32, Place { offset, is_of_flow, message }: Place) {
+        let rule = self.engine.rule(index);
+        self.apply_effects(rule);
         let action = rule.info.action;
-        if rule.is_silent && action == Action::Alert {
+        let is_silent = rule.is_silent || self.view.is_suppressed(rule);
+        if is_silent && action == Action::Alert {
             return;
         }
-        let Place { offset, is_of_flow, message } = place;
-        let matches = &mut self.work.report.0;
-        let own = precedence(action, is_of_flow);
-        let index = matches.partition_point(|it| precedence(it.rule.action, it.is_of_flow) <= own);
-        if matches.len() == MATCHES_MAX {
-            limits.reach(Limit::Matches);
-            if index == MATCHES_MAX {
-                return;
-            }
-            matches.pop();
-        }
+        let detail = self.work.pending.detail(message);
         let found = Match {
             rule: Arc::clone(&rule.info),
             offset,
             is_of_flow,
-            is_silent: rule.is_silent || action == Action::Pass,
-            detail: self.work.pending.detail(message),
+            is_silent,
+            detail,
+            logged: None,
         };
-        matches.insert(index, found);
+        let is_late = self.needs_late_protocol(rule);
+        let report = &mut self.work.report;
+        report.seen.firm_drop |= action.drops() && !is_late;
+        report.seen.flow_drop |= rule.scope == Scope::Flow && action.drops();
+        if action == Action::Pass && is_late {
+            report.seen.late_pass = true;
+            self.marks.later.has_late_pass |= is_of_flow;
+        } else if action == Action::Pass {
+            report.pass.take_if(|(earlier, _)| index < *earlier);
+            report.pass.get_or_insert((index, found));
+        } else if !report.add(found) {
+            self.work.matcher.limits.reach(Limit::Matches);
+        }
+    }
+
+    /// Lets a pass hide all other matches, and ends the inspection where a rule says so.
+    pub(super) fn finish(&mut self) {
+        let report = &mut self.work.report;
+        let is_excused = report.seen.late_pass && !report.seen.firm_drop;
+        if is_excused {
+            report.matches.clear();
+        }
+        // Such a SYN is two packets in one. If a rule drops either, its sender repeats it bare.
+        let is_doubtful = self.view.has_early_data && report.drops();
+        let counts = |(index, _): &(u32, Match)| {
+            let rule = self.engine.rule(*index);
+            !is_doubtful || rule.scope == Scope::Flow && !rule.gate.needs_application()
+        };
+        let pass = report.pass.take().filter(counts);
+        if report.seen.flow_drop {
+            self.marks.later.has_hidden_drop = pass.is_some() || is_excused;
+        }
+        if let Some((_, pass)) = pass {
+            self.marks.is_passed = pass.is_of_flow;
+            report.matches.clear();
+            report.matches.push(pass);
+        }
+        self.marks.is_passed |= report.seen.bypass && !report.drops();
     }
 }

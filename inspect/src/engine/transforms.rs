@@ -1,6 +1,8 @@
 //! Changes a copy of a buffer before a rule sees it.
 
 use crate::rules::rule::Transform;
+use md5::{Digest as _, Md5};
+use ring::digest::{SHA256, digest};
 
 /// Fills `text` with the transformed bytes. It never grows `text` beyond its capacity.
 pub(super) fn apply(transforms: &[Transform], bytes: &[u8], text: &mut Vec<u8>) {
@@ -25,6 +27,8 @@ pub(super) fn apply(transforms: &[Transform], bytes: &[u8], text: &mut Vec<u8>) 
                 text.dedup_by(|next, kept| is_space(next) && is_space(kept))
             }
             Transform::UrlDecode => decode_url(text),
+            Transform::Md5 => Md5::digest(&*text)[..].clone_into(text),
+            Transform::Sha256 => digest(&SHA256, text).as_ref().clone_into(text),
         }
     }
 }

@@ -1,13 +1,16 @@
 //! A packet as the cheap conditions of rules see it.
 
 use super::flow::mix;
+use crate::alert::Target;
 use crate::input::{Arrival, Packet};
+use crate::protocols::Message;
 use crate::rules::rule::{
     End, Field, FieldTest, Gate, Rule, application_bit, direction_trait, traits,
 };
 use crate::rules::{Set, SetId, number_of};
 
 const SCTP: u8 = 132;
+const SYN: u8 = 2;
 /// The port of a protocol without ports. Only `any` has it.
 const NO_PORT: u32 = 1 << 16;
 
@@ -21,7 +24,9 @@ pub(super) struct View<'a> {
     pub(super) packet: &'a Packet<'a>,
     pub(super) arrival: Option<&'a Arrival>,
     pub(super) traits: u8,
-    /// The bit of the application.
+    /// Whether the packet is a SYN with new bytes. It counts as established, and as not.
+    pub(super) has_early_data: bool,
+    /// The bits of the application.
     pub(super) application: u32,
     pub(super) source: Point,
     pub(super) destination: Point,
@@ -45,9 +50,15 @@ impl<'a> View<'a> {
             address: number_of(end.ip()),
             port: if has_ports { end.port().into() } else { NO_PORT },
         };
-        let state =
-            if packet.is_established { traits::ESTABLISHED } else { traits::NOT_ESTABLISHED };
+        let has_early_data = packet.header.tcp_flags & SYN != 0
+            && arrival.is_some_and(|arrival| !arrival.fresh.is_empty());
+        let state = match packet.is_established {
+            _ if has_early_data => 0,
+            true => traits::ESTABLISHED,
+            false => traits::NOT_ESTABLISHED,
+        };
         Self {
+            has_early_data,
             packet,
             arrival,
             traits: transport | direction_trait(packet.direction) | state,
@@ -80,6 +91,17 @@ impl<'a> View<'a> {
     fn is_at(&self, end: &End, point: &Point) -> bool {
         let has = |id: SetId, number| id == SetId::ANY || self.sets[id.0 as usize].contains(number);
         has(end.ports, point.port.into()) && has(end.addresses, point.address)
+    }
+
+    pub(super) fn address(&self, end: Target) -> u128 {
+        if end == Target::Source { self.source.address } else { self.destination.address }
+    }
+
+    pub(super) fn is_suppressed(&self, rule: &Rule) -> bool {
+        rule.suppressions.iter().any(|it| {
+            let has = |end| self.sets[it.addresses.0 as usize].contains(self.address(end));
+            it.end.map_or_else(|| has(Target::Source) || has(Target::Destination), has)
+        })
     }
 
     pub(super) fn has_fields_of(&self, rule: &Rule) -> bool {
@@ -117,6 +139,11 @@ impl<'a> View<'a> {
                 return None;
             }
         })
+    }
+
+    /// Returns a number that tells a message from the others of its direction.
+    pub(super) fn offset_of(&self, message: &Message<'_>) -> u64 {
+        self.arrival.map_or_else(|| self.stamp(), |_| message.offset())
     }
 
     /// Returns a number that tells this packet from the others of its flow.

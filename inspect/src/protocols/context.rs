@@ -45,6 +45,7 @@ pub(super) enum Parser {
     /// No parser knows these bytes. A later segment may begin with a message.
     Lost,
     Http(Http),
+    Http2,
     Tls(Tls),
     Dns,
     SshBanner,

@@ -68,7 +68,7 @@ fn has(line: &[u8], word: &str) -> bool {
     memmem::find(line, word.as_bytes()).is_some()
 }
 
-fn has_port(packet: &Packet<'_>, port: u16) -> bool {
+pub(super) fn has_port(packet: &Packet<'_>, port: u16) -> bool {
     packet.source.port() == port || packet.destination.port() == port
 }
 
@@ -129,6 +129,13 @@ const SIGNATURES: &[(Application, Proof, Probe)] = &[
         binary(bytes, &[0], |[_, _, _, _, kind, name @ ..]: [u8; 8]| {
             kind >= 0xfd && name == *b"SMB"
         })
+    }),
+    // A server begins with its settings, perhaps before the client's first byte.
+    (Application::Http2, Proof::Weak, |bytes, packet| {
+        let is_to_client = Answer::from(packet.direction == Direction::ToClient);
+        is_to_client.min(binary(bytes, &[0], |[_, high, low, rest @ ..]: [u8; 9]| {
+            high == 0 && low % 6 == 0 && rest == [4, 0, 0, 0, 0, 0]
+        }))
     }),
     (Application::Smb, Proof::Weak, |bytes, packet| {
         binary(bytes, &[0x81], |[_, flags]| flags == 0 && has_port(packet, 139))
@@ -241,6 +248,11 @@ impl Found {
         }
         Some(match self.application {
             Application::Http => Parser::Http(Http::new(self.is_response)),
+            Application::Http2 => {
+                let has_preface = self.proof == Proof::AtStart;
+                cursor.skip_bytes = if has_preface { http::version2::PREFACE_BYTES } else { 0 };
+                Parser::Http2
+            }
             Application::Tls => Parser::Tls(Tls::default()),
             Application::Dns => Parser::Dns,
             Application::Ssh => Parser::SshBanner,

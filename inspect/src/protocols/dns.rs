@@ -7,7 +7,9 @@ use super::context::{Context, Cursor, Next, Parser};
 use super::detect::Answer;
 use super::limits::{Limit, NAME_BYTES_MAX, QUESTIONS_MAX};
 use super::message::{Content, Message, bit};
+use super::reader::Reader;
 use crate::buffer::{Application, Buffer};
+use core::net::IpAddr;
 
 const HEADER_BYTES: usize = 12;
 /// The parser skips the rest of a longer response, because its questions come first.
@@ -94,11 +96,31 @@ pub(super) fn show(
         at = end + 4;
     }
     if !names.is_empty() {
-        let buffer = Buffer::DnsQuery;
-        let present = if is_response(message) { 0 } else { bit(buffer) };
-        let content = Content::Names { buffer, names };
+        let present = if is_response(message) { 0 } else { bit(Buffer::DnsQuery) };
+        let content = Content::Dns { names, raw: message };
         visit(&mut Message { application: Application::Dns, offset, present, content });
     }
+}
+
+/// Visits the addresses and TTLs that a response has for its only question, or for its aliases.
+pub(super) fn addresses(message: &[u8], mut visit: impl FnMut(IpAddr, u32)) -> Option<()> {
+    const A: usize = 1;
+    const AAAA: usize = 28;
+    let &[_, _, flags, code, 0, 1, high, low] = message.first_chunk()? else { return None };
+    (flags & 0xf8 == 0x80 && code & 0x0f == 0).then_some(())?;
+    let mut at = read_name(message, HEADER_BYTES, &mut Name::new())? + 4;
+    for _ in 0..u16::from_be_bytes([high, low]) {
+        let mut record = Reader(message.get(read_name(message, at, &mut Name::new())?..)?);
+        let [kind, _class, ttl_s, length] = [2, 2, 4, 2].map(|bytes| record.number(bytes));
+        let data = record.take(length?)?;
+        match kind? {
+            A => visit(<[u8; 4]>::try_from(data).ok()?.into(), ttl_s? as u32),
+            AAAA => visit(<[u8; 16]>::try_from(data).ok()?.into(), ttl_s? as u32),
+            _ => {}
+        }
+        at = message.len() - record.0.len();
+    }
+    Some(())
 }
 
 /// Parses the next message of a stream, once it has arrived.
@@ -111,7 +133,8 @@ pub(super) fn step(cursor: &mut Cursor, context: &mut Context<'_>) -> Next {
         cursor.at += 1;
         return Next::Switch(Parser::Lost);
     }
-    let wanted = if is_response(&header) { length.min(RESPONSE_BYTES_MAX) } else { length };
+    let is_cut = is_response(&header) && !context.scratch.reads_answers;
+    let wanted = if is_cut { length.min(RESPONSE_BYTES_MAX) } else { length };
     if context.input.after(cursor.at + 2) < wanted as u64 {
         return Next::Wait;
     }

@@ -4,6 +4,8 @@ use core::ops::Range;
 
 use arrayvec::ArrayVec;
 
+use super::fingerprints::Fingerprints;
+use super::hello::Hello;
 use super::http::LazyHead;
 use super::limits::{Limit, Limits, NAME_BYTES_MAX, QUESTIONS_MAX, append};
 use crate::buffer::{Application, Buffer};
@@ -54,7 +56,7 @@ pub(super) struct Piece<'a> {
     pub(super) buffers: u64,
 }
 
-/// The questions of a DNS message, or the server name of a hello.
+/// The questions of a DNS message.
 pub(super) struct Names {
     text: Vec<u8>,
     spans: ArrayVec<Range<usize>, QUESTIONS_MAX>,
@@ -88,11 +90,12 @@ impl Names {
 }
 
 pub(super) enum Content<'a> {
-    Names { buffer: Buffer, names: &'a Names },
+    Dns { names: &'a Names, raw: &'a [u8] },
+    Hello { hello: Hello<'a>, prints: &'a mut Fingerprints },
     Http { head: LazyHead<'a>, piece: Option<Piece<'a>> },
 }
 
-/// An HTTP head, a piece of a body, a DNS message or a ClientHello.
+/// An HTTP head, a piece of a body, a DNS message or a hello.
 ///
 /// The files of a multipart upload come as pieces of their own, with [`Buffer::FileData`]. The
 /// pieces of the whole upload have only [`Buffer::HttpRequestBody`].
@@ -140,7 +143,9 @@ impl Message<'_> {
 
     /// Normalizes a buffer, unless that has been done.
     pub(crate) fn prepare(&mut self, buffer: Buffer) {
-        if let Content::Http { head, piece } = &mut self.content {
+        if let Content::Hello { hello, prints } = &mut self.content {
+            prints.prepare(buffer, hello);
+        } else if let Content::Http { head, piece } = &mut self.content {
             let of_body = piece.as_ref().map_or(0, |piece| piece.buffers);
             if self.present & !of_body & bit(buffer) != 0 {
                 head.prepare(buffer);
@@ -151,11 +156,16 @@ impl Message<'_> {
     /// Returns a prepared buffer. DNS questions and single headers have several instances.
     pub(crate) fn get(&self, buffer: Buffer, instance: usize) -> Option<&[u8]> {
         match &self.content {
-            Content::Names { buffer: own, names } if *own == buffer => {
+            Content::Dns { names, .. } if buffer == Buffer::DnsQuery => {
                 names.text.get(names.spans.get(instance)?.clone())
             }
             Content::Http { piece: Some(piece), .. } if piece.buffers & bit(buffer) != 0 => {
                 (instance == 0).then_some(piece.bytes)
+            }
+            Content::Hello { hello, prints }
+                if instance == 0 && self.present & bit(buffer) != 0 =>
+            {
+                hello.get(buffer).or_else(|| prints.get(buffer))
             }
             Content::Http { head, .. } if self.present & bit(buffer) != 0 => {
                 head.get(buffer, instance)

@@ -1,16 +1,23 @@
 //! Detects the application protocol of a flow, and parses its messages into buffers.
 //!
-//! The messages depend only on the [`ProtocolState`] and on the stream's bytes. Everything in a
-//! [`ProtocolScratch`] is a cache. Each direction detects its protocol by itself, so one end cannot
-//! choose the parser of the other.
+//! The messages depend only on the [`ProtocolState`], the [`Notes`] and the stream's bytes. All else
+//! in a [`ProtocolScratch`] is a cache. Each direction detects its protocol by itself, so one end
+//! cannot choose the parser of the other.
 
 mod cache;
 mod context;
 mod detect;
 mod dns;
+#[doc(hidden)]
+pub mod domains;
+mod fingerprints;
+mod hello;
 mod http;
 mod limits;
 mod message;
+mod notes;
+mod quic;
+mod reader;
 mod ssh;
 mod stored;
 #[cfg(test)]
@@ -18,19 +25,40 @@ mod tests;
 mod tls;
 
 use self::context::{Context, Cursor, Input, Next, Parser, Shared};
+use self::fingerprints::Fingerprints;
 pub(crate) use self::limits::LIMIT_NAMES;
 use self::limits::{Limit, Limits};
 use self::message::Names;
 pub(crate) use self::message::{BodyWindow, Message};
+pub use self::notes::Notes;
 use crate::buffer::Application;
 use crate::input::{Arrival, Direction, Packet, Stream};
+
+/// An unknown protocol counts for a whole flow after so many bytes of each end.
+const UNKNOWN_BYTES: u64 = 64;
+/// So many unknown bytes of a server are no greeting that a known client may follow.
+const GREETING_BYTES_MAX: u64 = 4 << 10;
+
+/// The part of a flow in which the detection has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unknown {
+    Nothing,
+    Client,
+    Flow,
+}
 
 /// The buffers and caches of one thread's parsers.
 pub(crate) struct ProtocolScratch {
     http: http::Caches,
     names: Names,
-    /// A hello of TLS without the headers of its records.
-    hello: Vec<u8>,
+    /// A message without the headers of its records or frames.
+    joined: Vec<u8>,
+    prints: Fingerprints,
+    pub(crate) notes: Notes,
+    /// QUIC costs decryption and commits, so it stays unknown unless a rule needs it.
+    pub(crate) reads_quic: bool,
+    /// Whether responses of DNS over TCP are shown whole.
+    reads_answers: bool,
     limits: Limits,
 }
 
@@ -40,7 +68,11 @@ impl ProtocolScratch {
         Self {
             http: http::Caches::new(),
             names: Names::new(),
-            hello: Vec::with_capacity(limits::MESSAGE_BYTES_MAX),
+            prints: Fingerprints::new(),
+            notes: Notes::new(),
+            reads_quic: true,
+            reads_answers: false,
+            joined: Vec::with_capacity(limits::MESSAGE_BYTES_MAX),
             limits: Limits::default(),
         }
     }
@@ -71,6 +103,36 @@ impl ProtocolState {
     /// Returns the detected protocol. It changes with a tunnel or STARTTLS.
     pub(crate) fn application(&self) -> Option<Application> {
         self.shared.application
+    }
+
+    /// Whether only the server has named a protocol for which Suricata waits for the client.
+    pub(crate) fn has_only_greeting(&self) -> bool {
+        use Application::{Http2, Imap, Smtp};
+        matches!(self.application(), Some(Http2 | Imap | Smtp)) && self.sides[0].cursor.at == 0
+    }
+
+    /// Says what has failed, after this packet.
+    pub(crate) fn unknown(&self, packet: &Packet<'_>, arrival: Option<&Arrival>) -> Unknown {
+        // A probe may wait for the end of a line, which some protocols never send.
+        let is_overdue = packet.direction == Direction::ToServer
+            && arrival.is_some_and(|it| it.ordered.end >= UNKNOWN_BYTES);
+        let [client, server] = self.sides.each_ref().map(|side| match side.parser {
+            Parser::Lost | Parser::Detect { is_late: true } => side.cursor.at,
+            _ => 0,
+        });
+        match self.shared.application {
+            // Suricata looks for it only there.
+            Some(Application::Quic)
+                if ![80, 443].iter().any(|it| detect::has_port(packet, *it)) =>
+            {
+                Unknown::Client
+            }
+            Some(_) => Unknown::Nothing,
+            None if packet.header.protocol == 17 && !packet.payload.is_empty() => Unknown::Flow,
+            None if client.min(server) >= UNKNOWN_BYTES => Unknown::Flow,
+            None if is_overdue || client > 0 || server > GREETING_BYTES_MAX => Unknown::Client,
+            None => Unknown::Nothing,
+        }
     }
 
     /// Returns whether both ends have finished a handshake of TLS or SSH.
@@ -138,8 +200,14 @@ impl ProtocolState {
         if application.is_none() || detect::is_dns(packet) {
             *application = detect::datagram(packet);
         }
-        if *application == Some(Application::Dns) {
-            dns::show(packet.payload, 0, scratch, visit);
+        let may_be_quic = scratch.reads_quic && packet.direction == Direction::ToServer;
+        if may_be_quic && quic::is_plausible(packet.payload) && !detect::is_dns(packet) {
+            *application = Some(Application::Quic);
+        }
+        match application {
+            Some(Application::Dns) => dns::show(packet.payload, 0, scratch, visit),
+            Some(Application::Quic) if may_be_quic => quic::show(packet.payload, scratch, visit),
+            _ => {}
         }
     }
 }
@@ -159,6 +227,7 @@ impl Side {
                 Parser::Detect { is_late } => detect::step(*is_late, cursor, context),
                 Parser::Lost => detect::step_lost(cursor, &context.input),
                 Parser::Http(http) => http.step(cursor, context),
+                Parser::Http2 => http::version2::step(cursor, context),
                 Parser::Tls(tls) => tls.step(cursor, context),
                 Parser::Dns => dns::step(cursor, context),
                 Parser::SshBanner => ssh::step_banner(cursor, context),

@@ -119,9 +119,9 @@ fields!(Framing: step, remaining_bytes);
 variants!(Direction: 0 ToServer, 1 ToClient);
 variants!(Greeting: 0 ClientHello, 1 ServerHello, 2 KeyExchange, 3 KeyRequest, 4 KeyReply);
 variants!(Application: 0 Http, 1 Http2, 2 Tls, 3 Dns, 4 Ssh, 5 Smtp, 6 Ftp, 7 Imap, 8 Pop3, 9 Smb,
-    10 Dcerpc, 11 Rdp, 12 Sip, 13 Dhcp, 14 Ntp, 15 Snmp, 16 Tftp);
+    10 Dcerpc, 11 Rdp, 12 Sip, 13 Dhcp, 14 Ntp, 15 Snmp, 16 Tftp, 17 Quic);
 variants!(Parser: 0 Detect { is_late }, 1 Lost, 2 Http(http), 3 Tls(tls), 4 Dns, 5 SshBanner,
-    6 Ssh, 7 Off);
+    6 Ssh, 7 Off, 8 Http2);
 variants!(Phase: 0 Seek { is_lost }, 1 Junk, 2 Line { is_lost }, 3 Fields, 4 Body(body),
     5 Skip(framing));
 variants!(Step: 0 Length, 1 UntilClose, 2 SizeStart, 3 Size, 4 Extension, 5 Chunk, 6 ChunkEnd,

@@ -1,21 +1,19 @@
-//! Follows the records of TLS: the name in a ClientHello, and the end of the handshake.
+//! Follows the records of TLS: the hellos, and the end of the handshake.
 //!
 //! The handshake is over when one end has sent a ClientHello, the other a ServerHello, and after
 //! that each an encrypted record. So neither end can stop the inspection alone.
 
 use super::ProtocolScratch;
 use super::context::{Context, Cursor, Greeting, Next, Parser};
+use super::hello::{CLIENT_HELLO, Hello, SERVER_HELLO};
 use super::limits::{Limit, MESSAGE_BYTES_MAX, append};
-use super::message::{Content, Message, bit};
-use crate::buffer::{Application, Buffer};
+use super::reader::Reader;
+use crate::buffer::Application;
 
 const CHANGE_CIPHER_SPEC: u8 = 20;
 const HANDSHAKE: u8 = 22;
 const APPLICATION_DATA: u8 = 23;
 const HEARTBEAT: u8 = 24;
-const CLIENT_HELLO: u8 = 1;
-const SERVER_HELLO: u8 = 2;
-const SERVER_NAME: &[u8] = &[0, 0];
 const HEADER_BYTES: usize = 5;
 /// The longest record of RFC 5246.
 const RECORD_BYTES_MAX: usize = (16 << 10) + 2048;
@@ -111,10 +109,10 @@ fn have_greeted(greetings: [Option<Greeting>; 2]) -> bool {
         && greetings.contains(&Some(Greeting::ServerHello))
 }
 
-/// Joins the held records, notes the greeting, and shows a ClientHello.
+/// Joins the held records, notes the greeting, and shows it.
 fn show_hello(cursor: &Cursor, context: &mut Context<'_>) {
     let side = context.side();
-    let ProtocolScratch { hello, names, limits, .. } = context.scratch;
+    let ProtocolScratch { joined: hello, prints, limits, .. } = context.scratch;
     hello.clear();
     let mut records = Reader(context.input.peek(cursor.start(), cursor.held_bytes as usize));
     while let (Some(header), Some(payload)) = (records.take(3), records.vector(2)) {
@@ -122,72 +120,10 @@ fn show_hello(cursor: &Cursor, context: &mut Context<'_>) {
             append(hello, payload.0);
         }
     }
-    let Some((greeting, extensions)) = parse_hello(Reader(hello)) else { return };
-    context.shared.greetings[side].get_or_insert(greeting);
+    let Some(hello) = Hello::parse(Reader(hello), None) else { return };
+    context.shared.greetings[side].get_or_insert(hello.greeting);
     if have_greeted(context.shared.greetings) {
         context.shared.application = Some(Application::Tls);
     }
-    if greeting == Greeting::ClientHello {
-        names.clear();
-        if let Some(name) = server_name(extensions) {
-            names.push(name, limits);
-        }
-        let buffer = Buffer::TlsSni;
-        let present = if names.is_empty() { 0 } else { bit(buffer) };
-        let offset = cursor.start();
-        let content = Content::Names { buffer, names };
-        (context.visit)(&mut Message { application: Application::Tls, offset, present, content });
-    }
-}
-
-/// Checks the fixed part of a hello, and returns its kind and its extensions.
-fn parse_hello(mut message: Reader<'_>) -> Option<(Greeting, Reader<'_>)> {
-    let kind = message.take(1)?[0];
-    let mut hello = message.vector(3)?;
-    let version_and_random = hello.take(34)?;
-    let session = hello.vector(1)?;
-    if version_and_random[0] < 3 || session.0.len() > 32 {
-        return None;
-    }
-    // A client lists its cipher suites and compressions. A server names one of each.
-    let greeting = if kind == CLIENT_HELLO {
-        hello.vector(2)?;
-        hello.vector(1)?;
-        Greeting::ClientHello
-    } else {
-        hello.take(3)?;
-        Greeting::ServerHello
-    };
-    Some((greeting, hello.vector(2).unwrap_or(Reader(&[]))))
-}
-
-/// Returns the first host name of the extension of RFC 6066.
-fn server_name(mut extensions: Reader<'_>) -> Option<&[u8]> {
-    let mut list = loop {
-        let kind = extensions.take(2)?;
-        let mut extension = extensions.vector(2)?;
-        if kind == SERVER_NAME {
-            break extension.vector(2)?;
-        }
-    };
-    loop {
-        if let ([0], name) = (list.take(1)?, list.vector(2)?) {
-            return Some(name.0);
-        }
-    }
-}
-
-/// The unread bytes of a structure.
-struct Reader<'a>(&'a [u8]);
-
-impl<'a> Reader<'a> {
-    fn take(&mut self, bytes: usize) -> Option<&'a [u8]> {
-        self.0.split_off(..bytes)
-    }
-
-    /// Reads a length and that many bytes. It returns fewer if the structure is cut off.
-    fn vector(&mut self, length_bytes: usize) -> Option<Self> {
-        let length = self.take(length_bytes)?.iter().fold(0, |sum, &low| sum << 8 | low as usize);
-        self.take(length.min(self.0.len())).map(Self)
-    }
+    (context.visit)(&mut hello.message(cursor.start(), prints, limits));
 }

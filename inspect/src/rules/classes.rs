@@ -1,13 +1,47 @@
-//! The standard values of `classtype`. Readers of alerts expect exactly these descriptions.
+//! The values of `classtype`: those of `classification.config`, and the standard ones.
+
+use super::problem::{Parsed, Problem};
+use super::values::number;
+use std::collections::BTreeMap;
+
+/// Most bytes of a description, which each rule of its class copies.
+const DESCRIPTION_BYTES_MAX: usize = 512;
 
 /// What a `classtype` gives to an alert.
+#[derive(Clone)]
 pub(super) struct Class {
     pub(super) priority: u8,
-    pub(super) description: &'static str,
+    pub(super) description: String,
 }
 
-/// Returns a class. As in Suricata, an unknown name does not keep a rule from loading.
-pub(super) fn class(name: &str) -> Class {
+#[derive(Default)]
+pub(super) struct Classes(BTreeMap<String, Class>);
+
+impl Classes {
+    /// Reads a line such as `config classification: name,Description,2`.
+    pub(super) fn define(&mut self, line: &str) -> Parsed<()> {
+        let wrong = || Problem::expected("`config classification: NAME,TEXT,PRIORITY`", line);
+        let (key, rest) = line.split_once(':').ok_or_else(wrong)?;
+        let (name, rest) = rest.split_once(',').ok_or_else(wrong)?;
+        let (text, priority) = rest.rsplit_once(',').ok_or_else(wrong)?;
+        if key.split_whitespace().ne(["config", "classification"])
+            || text.len() > DESCRIPTION_BYTES_MAX
+        {
+            return Err(wrong());
+        }
+        let class = Class { priority: number(priority)?, description: text.trim().to_owned() };
+        self.0.entry(name.trim().to_ascii_lowercase()).or_insert(class);
+        Ok(())
+    }
+
+    /// As in Suricata, an unknown name does not keep a rule from loading.
+    pub(super) fn get(&self, name: &str) -> Class {
+        self.0.get(name).cloned().unwrap_or_else(|| standard(name))
+    }
+}
+
+/// Readers of alerts expect exactly these descriptions.
+fn standard(name: &str) -> Class {
     let (priority, description) = match name {
         "attempted-admin" => (1, "Attempted Administrator Privilege Gain"),
         "attempted-dos" => (2, "Attempted Denial of Service"),
@@ -54,5 +88,5 @@ pub(super) fn class(name: &str) -> Class {
         "web-application-attack" => (1, "Web Application Attack"),
         _ => (3, "Unknown Classtype"),
     };
-    Class { priority, description }
+    Class { priority, description: description.to_owned() }
 }

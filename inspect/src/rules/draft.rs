@@ -1,13 +1,15 @@
 //! Collects the options of one rule, checks that they fit together, and builds the rule.
 
+use super::conditions::{Condition, Effect, Fact};
+use super::datasets::Lookup;
 use super::problem::{Parsed, Placed, Problem, quoted};
 use super::rule::{
     Field, FieldTest, FlowbitChange, FlowbitTest, Gate, Interval, Rule, Scope, Section, Step,
-    application_bit, traits,
+    UNKNOWN_CLIENT, application_bit, traits,
 };
 use super::steps::Steps;
 use super::{Shared, fields, header, keywords};
-use crate::alert::RuleInfo;
+use crate::alert::{Action, RuleInfo, ThresholdKind};
 use crate::buffer::{Application, Buffer};
 use std::sync::Arc;
 
@@ -21,6 +23,12 @@ pub(super) struct Draft<'a> {
     /// The scope that the rule asks for.
     pub(super) scope: Option<Scope>,
     pub(super) is_silent: bool,
+    pub(super) is_stateless: bool,
+    pub(super) negates_addresses: bool,
+    /// Whether it has `app-layer-protocol`.
+    pub(super) tests_detection: bool,
+    conditions: Vec<Condition>,
+    pub(super) effects: Vec<Effect>,
     pub(super) fields: Vec<FieldTest>,
     pub(super) flowbit_tests: Vec<FlowbitTest>,
     pub(super) flowbit_changes: Vec<FlowbitChange>,
@@ -77,6 +85,11 @@ impl<'a> Draft<'a> {
             },
             scope: None,
             is_silent: false,
+            is_stateless: false,
+            negates_addresses: false,
+            tests_detection: false,
+            conditions: Vec::new(),
+            effects: Vec::new(),
             fields: Vec::new(),
             flowbit_tests: Vec::new(),
             flowbit_changes: Vec::new(),
@@ -93,11 +106,27 @@ impl<'a> Draft<'a> {
         self.fields.push(FieldTest { field, mask: u32::MAX, interval });
     }
 
+    pub(super) fn demand(&mut self, fact: Fact, is_negated: bool) {
+        self.conditions.push(Condition { fact, is_negated });
+    }
+
+    fn look_up(&mut self, Lookup { set, is_negated, is_of_addresses }: Lookup) -> Parsed<()> {
+        if !is_of_addresses {
+            return self.steps.push_member(set, is_negated);
+        }
+        let end = self.steps.use_address()?;
+        self.demand(Fact::Address(end, set), is_negated);
+        Ok(())
+    }
+
     fn apply(&mut self, option: &'a str, shared: &mut Shared<'_>) -> Parsed<()> {
         let (keyword, value) = option.split_once(':').unwrap_or((option, ""));
         let keyword = keyword.trim_end().to_ascii_lowercase();
         let value = value.trim_start();
-        let is_known = keywords::apply(self, &keyword, value)?
+        if keyword == "dataset" {
+            return self.look_up(shared.datasets.lookup(value)?);
+        }
+        let is_known = keywords::apply(self, &keyword, value, &shared.classes)?
             || self.steps.apply(&keyword, value, &mut shared.expressions)?
             || fields::apply(self, &keyword, value)?;
         let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
@@ -121,6 +150,14 @@ impl<'a> Draft<'a> {
         if self.gate.needs_application() {
             self.allow(traits::TRANSPORTS, traits::TCP | traits::UDP);
         }
+        if self.info.action == Action::Pass {
+            self.gate.applications &= !UNKNOWN_CLIENT;
+            if self.info.threshold.is_some_and(|it| it.kind != ThresholdKind::Limit) {
+                return Err(Problem::unsupported("`pass` only after a count of matches"));
+            }
+        }
+        // Only a rule that matches otherwise may cost a read of the store.
+        self.conditions.sort_by_key(|it| matches!(it.fact, Fact::Xbit(_)));
         let groups = [traits::TRANSPORTS, traits::DIRECTIONS, traits::STATES];
         if self.gate.applications == 0 || groups.iter().any(|group| self.gate.traits & group == 0) {
             return Err(Problem::syntax("the options contradict in protocol, direction or state"));
@@ -129,7 +166,12 @@ impl<'a> Draft<'a> {
         self.info.severity = self.priority.unwrap_or(self.info.severity);
         self.info.metadata.shrink_to_fit();
         self.info.references.shrink_to_fit();
+        let is_of_ends = !self.gate.needs_application() && !self.negates_addresses;
         Ok(Rule {
+            is_tried_once: scope == Scope::Flow && (is_of_ends || self.tests_detection),
+            conditions: self.conditions.into(),
+            effects: self.effects.into(),
+            suppressions: Vec::new(),
             info: Arc::new(self.info),
             gate: self.gate,
             scope,
@@ -145,15 +187,11 @@ impl<'a> Draft<'a> {
     fn require(&mut self, section: &mut Section) -> Parsed<()> {
         let Some(buffer) = section.buffer else { return Ok(()) };
         self.allow(traits::DIRECTIONS, directions_of(buffer));
-        let application = application_bit(Some(match buffer {
-            Buffer::DnsQuery => Application::Dns,
-            Buffer::TlsSni => Application::Tls,
-            _ => Application::Http,
-        }));
-        if self.gate.applications & application == 0 {
+        let bits = applications_of(buffer).iter().map(|it| application_bit(Some(*it)));
+        self.gate.applications &= bits.sum::<u32>();
+        if self.gate.applications == 0 {
             return Err(Problem::unsupported("this buffer in the rule's protocol"));
         }
-        self.gate.applications = application;
         if buffer == Buffer::HttpResponseBody {
             section.buffer = Some(Buffer::FileData);
         }
@@ -173,12 +211,42 @@ impl<'a> Draft<'a> {
             let usual =
                 if is_search && !tests_packet { Scope::PacketOrStream } else { Scope::Packet };
             self.scope.unwrap_or(usual)
+        } else if !tests_packet && self.is_of_whole_flow() {
+            Scope::Flow
         } else {
-            let flow = traits::DIRECTIONS | traits::STATES;
-            let tests_flow = self.gate.traits & flow != flow && !self.gate.needs_application();
-            let is_steady = !tests_packet && !tests_flow && self.flowbit_tests.is_empty();
-            if is_steady && self.scope.is_none() { Scope::Flow } else { Scope::Packet }
+            Scope::Packet
         }
+    }
+
+    /// Whether Suricata gives the action of a rule without contents to the whole flow.
+    fn is_of_whole_flow(&self) -> bool {
+        let has_all = |group| self.gate.traits & group == group;
+        let only_sets_bits = self.effects.iter().all(|it| matches!(it, Effect::Xbit { .. }))
+            && self.flowbit_changes.iter().all(|it| matches!(it, FlowbitChange::Set(_)));
+        // Suricata tries a rule for an application on each packet, which counts must see.
+        let counts = !only_sets_bits && self.info.action == Action::Alert && !self.tests_detection;
+        let has_application = self.gate.needs_application();
+        let is_steady = |it: &Condition| {
+            matches!(it.fact, Fact::Xbit(_)) && (!has_application || self.tests_detection)
+        };
+        self.scope.is_none()
+            && has_all(traits::STATES)
+            && !self.is_stateless
+            && self.flowbit_tests.is_empty()
+            && self.conditions.iter().all(is_steady)
+            && if has_application { !counts } else { has_all(traits::DIRECTIONS) && only_sets_bits }
+    }
+}
+
+fn applications_of(buffer: Buffer) -> &'static [Application] {
+    use Application::{Dns, Http, Http2, Quic, Tls};
+    use Buffer::*;
+    match buffer {
+        DnsQuery => &[Dns],
+        TlsSni | TlsState | TlsVersion | Ja3sHash | Ja3sString => &[Tls],
+        QuicSni | QuicVersion => &[Quic],
+        Ja3Hash | Ja3String | Ja4Hash => &[Tls, Quic],
+        _ => &[Http, Http2],
     }
 }
 
@@ -188,6 +256,9 @@ fn directions_of(buffer: Buffer) -> u8 {
         DnsQuery | TlsSni | HttpMethod | HttpUri | HttpUriRaw | HttpRequestLine
         | HttpRequestHeader | HttpHost | HttpHostRaw | HttpUserAgent | HttpReferer | HttpAccept
         | HttpAcceptEnc | HttpAcceptLang | HttpRequestBody => traits::TO_SERVER,
+        QuicSni | QuicVersion | Ja3Hash | Ja3String | Ja4Hash => traits::TO_SERVER,
+        Ja3sHash | Ja3sString => traits::TO_CLIENT,
+        TlsState | TlsVersion => traits::DIRECTIONS,
         HttpResponseLine | HttpStatCode | HttpStatMsg | HttpResponseHeader | HttpLocation
         | HttpServer | HttpResponseBody => traits::TO_CLIENT,
         HttpProtocol | HttpStart | HttpHeader | HttpHeaderRaw | HttpHeaderNames | HttpCookie

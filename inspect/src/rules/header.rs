@@ -15,15 +15,16 @@ pub(super) fn parse<'a>(
 ) -> Result<&'a str, Placed> {
     let mut words = Words { rule, rest: rule };
     draft.info.action = words.read(action)?;
+    draft.is_silent = draft.info.action == Action::Pass;
     words.read(|word| protocol(word, draft))?;
-    draft.gate.source = words.end(sets)?;
+    draft.gate.source = words.end(sets, draft)?;
     draft.gate.is_symmetric = words.read(|word| match word {
         "->" => Ok(false),
         "<>" => Ok(true),
         "=>" => Err(Problem::unsupported("the arrow `=>`")),
         _ => Err(Problem::expected("`->` or `<>`", word)),
     })?;
-    draft.gate.destination = words.end(sets)?;
+    draft.gate.destination = words.end(sets, draft)?;
     Ok(words.rest.trim())
 }
 
@@ -46,13 +47,15 @@ impl Words<'_> {
         parse(word).map_err(|problem| problem.at(word, self.rule))
     }
 
-    fn end(&mut self, sets: &mut Sets<'_>) -> Result<End, Placed> {
-        let addresses = self.read(|word| sets.parse(word, Kind::Addresses))?;
-        Ok(End { addresses, ports: self.read(|word| sets.parse(word, Kind::Ports))? })
+    fn end(&mut self, sets: &mut Sets<'_>, draft: &mut Draft<'_>) -> Result<End, Placed> {
+        let list = self.read(|word| sets.parse(word, Kind::Addresses))?;
+        draft.negates_addresses |= list.has_negation;
+        let addresses = if draft.info.action == Action::Pass { list.exact } else { list.wide };
+        Ok(End { addresses, ports: self.read(|word| sets.parse(word, Kind::Ports))?.wide })
     }
 }
 
-fn action(word: &str) -> Parsed<Action> {
+pub(super) fn action(word: &str) -> Parsed<Action> {
     match &*word.to_ascii_lowercase() {
         "alert" => Ok(Action::Alert),
         "drop" => Ok(Action::Drop),
@@ -93,6 +96,7 @@ pub(super) fn applications(name: &str) -> Parsed<u32> {
         "http1" => Application::Http,
         "http2" => Application::Http2,
         "tls" | "ssl" => Application::Tls,
+        "quic" => Application::Quic,
         "dns" => Application::Dns,
         "ssh" => Application::Ssh,
         "smtp" => Application::Smtp,

@@ -1,10 +1,14 @@
 //! The keywords that describe a rule, and those that test its flow.
 
-use super::classes::class;
+use super::classes::Classes;
+use super::conditions::{self, Effect};
 use super::draft::Draft;
 use super::header::applications;
 use super::problem::{Parsed, Problem, quoted};
-use super::rule::{Flowbit, FlowbitChange, FlowbitTest, Scope, application_bit, traits};
+use super::rule::{
+    Flowbit, FlowbitChange, FlowbitTest, Scope, UNKNOWN_CLIENT, UNKNOWN_FLOW, application_bit,
+    traits,
+};
 use super::values::{first_word, negation, number, parts, unescaped, unquoted};
 use crate::alert::{Target, Threshold, ThresholdKind, Track};
 
@@ -12,7 +16,12 @@ use crate::alert::{Target, Threshold, ThresholdKind, Track};
 const METADATA_MAX: usize = 64;
 
 /// Applies the keyword. Returns false if it is of another kind.
-pub(super) fn apply(draft: &mut Draft<'_>, keyword: &str, value: &str) -> Parsed<bool> {
+pub(super) fn apply(
+    draft: &mut Draft<'_>,
+    keyword: &str,
+    value: &str,
+    classes: &Classes,
+) -> Parsed<bool> {
     let info = &mut draft.info;
     match keyword {
         "msg" => info.message = unescaped(unquoted(value)?),
@@ -22,8 +31,8 @@ pub(super) fn apply(draft: &mut Draft<'_>, keyword: &str, value: &str) -> Parsed
         "rev" => info.rev = number(value.trim_matches('"'))?,
         "priority" => draft.priority = Some(number(value)?),
         "classtype" => {
-            let class = class(&value.to_ascii_lowercase());
-            (info.category, info.severity) = (class.description.to_owned(), class.priority);
+            let class = classes.get(&value.to_ascii_lowercase());
+            (info.category, info.severity) = (class.description, class.priority);
         }
         "reference" => info.references.push(unescaped(value)),
         "metadata" => {
@@ -42,12 +51,21 @@ pub(super) fn apply(draft: &mut Draft<'_>, keyword: &str, value: &str) -> Parsed
         "detection_filter" => {
             info.threshold = Some(threshold(value, Some(ThresholdKind::DetectionFilter))?);
         }
-        "noalert" => draft.is_silent = true,
+        "noalert" | "alert" => draft.is_silent = keyword == "noalert",
+        // The choice of the first test never changes a result.
+        "prefilter" => {}
+        "bypass" => draft.effects.push(Effect::Bypass),
+        "flowint" => conditions::flowint(draft, value)?,
+        "xbits" => conditions::xbits(draft, value)?,
         "flow" => parts(value).try_for_each(|part| flow(draft, part))?,
         "flowbits" => flowbits(draft, value)?,
         "app-layer-protocol" => {
             let (is_negated, name) = negation(value);
-            let named = applications(&name.to_ascii_lowercase())?;
+            let named = match &*name.to_ascii_lowercase() {
+                "failed" => UNKNOWN_CLIENT | UNKNOWN_FLOW,
+                name => applications(name)?,
+            };
+            draft.tests_detection = true;
             let others = !named & !application_bit(None);
             draft.gate.applications &= if is_negated { others } else { named };
         }
@@ -64,7 +82,7 @@ fn target(value: &str) -> Parsed<Target> {
     }
 }
 
-fn threshold(value: &str, mut kind: Option<ThresholdKind>) -> Parsed<Threshold> {
+pub(super) fn threshold(value: &str, mut kind: Option<ThresholdKind>) -> Parsed<Threshold> {
     let mut track = None;
     let mut count = None;
     let mut seconds = None;
@@ -98,7 +116,7 @@ fn flow(draft: &mut Draft<'_>, part: &str) -> Parsed<()> {
         "to_client" | "from_server" => draft.allow(traits::DIRECTIONS, traits::TO_CLIENT),
         "established" => draft.allow(traits::STATES, traits::ESTABLISHED),
         "not_established" => draft.allow(traits::STATES, traits::NOT_ESTABLISHED),
-        "stateless" => {}
+        "stateless" => draft.is_stateless = true,
         "only_stream" => draft.scope = Some(Scope::Stream),
         "no_stream" => draft.scope = Some(Scope::Packet),
         "only_frag" | "no_frag" => return Err(Problem::unsupported(quoted(part))),

@@ -3,6 +3,8 @@
 //! A rule loads whole or not at all. Time and memory grow at most with the length of the files.
 
 mod classes;
+pub(crate) mod conditions;
+mod datasets;
 mod draft;
 mod expression;
 mod fields;
@@ -13,6 +15,7 @@ mod problem;
 pub(crate) mod rule;
 mod sets;
 mod steps;
+mod tuning;
 mod values;
 mod variables;
 
@@ -21,13 +24,17 @@ pub use problem::{RulesError, Skipped};
 pub(crate) use sets::{Set, SetId, number_of};
 pub use variables::Variables;
 
+use crate::alert::Action;
+use classes::Classes;
+use datasets::Datasets;
 use expression::Expressions;
 use lines::{Line, Lines};
-use problem::Cause;
+use problem::{Cause, Parsed, Placed, Problem};
 use rule::Rule;
 use sets::Sets;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use tuning::Tuning;
 
 /// Most rules in all files together, with those that are skipped.
 const RULES_MAX: usize = 400_000;
@@ -35,6 +42,18 @@ const RULES_MAX: usize = 400_000;
 const TEXT_BYTES_MAX: usize = 128 << 20;
 /// Most skipped rules that a rule set describes. It only counts the others.
 const SKIPPED_MAX: usize = 10_000;
+
+/// Most lines of `threshold.config` that concern all rules.
+const GENERAL_TUNINGS_MAX: usize = 64;
+
+/// The files beside the rules.
+#[derive(Clone, Copy, Debug, Default)]
+#[doc(hidden)]
+pub struct SideFiles<'a> {
+    pub datasets: &'a [RuleFile<'a>],
+    pub thresholds: &'a [RuleFile<'a>],
+    pub classes: &'a [RuleFile<'a>],
+}
 
 /// A file of rules.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +72,9 @@ pub struct RuleSet {
     pub(crate) expressions: Vec<Expression>,
     skipped: Vec<Skipped>,
     skipped_total: usize,
+    /// The number of skipped rules that may drop or pass.
+    pub(crate) skipped_verdicts: usize,
+    dataset_bytes: usize,
 }
 
 impl RuleSet {
@@ -61,19 +83,31 @@ impl RuleSet {
     /// # Errors
     /// If the files exceed a limit. A wrong or unsupported rule is only [`skipped`](Self::skipped).
     pub fn parse(files: &[RuleFile<'_>], variables: &Variables) -> Result<Self, RulesError> {
-        check_size(files)?;
-        let mut reader = Reader {
-            shared: Shared { sets: Sets::new(Some(variables)), expressions: Expressions::new() },
-            set: Self::default(),
-            origins: BTreeMap::new(),
+        Self::parse_with(files, SideFiles::default(), variables)
+    }
+
+    /// Does the same with further files. Their wrong lines count as skipped rules.
+    #[doc(hidden)]
+    pub fn parse_with(
+        files: &[RuleFile<'_>],
+        beside: SideFiles<'_>,
+        variables: &Variables,
+    ) -> Result<Self, RulesError> {
+        check_size(&[files, beside.thresholds, beside.classes].concat())?;
+        let shared = Shared {
+            sets: Sets::new(Some(variables)),
+            expressions: Expressions::new(),
+            datasets: Datasets::new(beside.datasets),
+            classes: Classes::default(),
         };
-        for file in files {
-            for line in Lines::new(file) {
-                reader.read(&line?)?;
-            }
-        }
+        let mut reader =
+            Reader { shared, set: Self::default(), origins: BTreeMap::new(), general_tunings: 0 };
+        reader.read_lines(beside.classes, |reader, line| reader.shared.classes.define(line))?;
+        files.iter().flat_map(Lines::new).try_for_each(|line| reader.read(&line?))?;
+        reader.read_lines(beside.thresholds, Reader::tune)?;
         let Reader { shared, mut set, .. } = reader;
         set.rules.shrink_to_fit();
+        set.dataset_bytes = shared.datasets.memory_bytes();
         set.sets = shared.sets.finish();
         set.expressions = shared.expressions.finish();
         Ok(set)
@@ -105,6 +139,7 @@ impl RuleSet {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         self.rules.iter().map(Rule::memory_bytes).sum::<usize>()
+            + self.dataset_bytes
             + self.sets.iter().map(Set::memory_bytes).sum::<usize>()
             + self.expressions.iter().map(Expression::memory_bytes).sum::<usize>()
     }
@@ -141,6 +176,8 @@ fn check_size(files: &[RuleFile<'_>]) -> Result<(), RulesError> {
 struct Shared<'a> {
     sets: Sets<'a>,
     expressions: Expressions,
+    datasets: Datasets<'a>,
+    classes: Classes,
 }
 
 /// Where a loaded rule is, in the rule set and in its file.
@@ -155,6 +192,7 @@ struct Reader<'a> {
     set: RuleSet,
     /// By `gid` and `sid`.
     origins: BTreeMap<[u32; 2], Origin<'a>>,
+    general_tunings: usize,
 }
 
 impl<'a> Reader<'a> {
@@ -165,7 +203,42 @@ impl<'a> Reader<'a> {
                 let Skipped { file, line, reason, .. } = line.skipped(placed);
                 return Err(RulesError::TooComplex { file, line, reason });
             }
-            Err(placed) => self.set.skip(|| line.skipped(placed)),
+            Err(placed) => {
+                // A misspelled action may be `drop`.
+                let action = header::action(values::first_word(line.text.trim_start()).0);
+                self.set.skipped_verdicts += usize::from(action.ok() != Some(Action::Alert));
+                self.set.skip(|| line.skipped(placed));
+            }
+        }
+        Ok(())
+    }
+
+    fn read_lines(
+        &mut self,
+        files: &[RuleFile<'_>],
+        read: fn(&mut Self, &str) -> Parsed<()>,
+    ) -> Result<(), RulesError> {
+        for line in files.iter().flat_map(Lines::new) {
+            let line = line?;
+            if let Err(problem) = read(self, &line.text) {
+                self.set.skipped_verdicts += usize::from(line.text.contains("new_action"));
+                self.set.skip(|| line.skipped(Placed { offset: 0, problem }));
+            }
+        }
+        Ok(())
+    }
+
+    fn tune(&mut self, line: &str) -> Parsed<()> {
+        let tuning = Tuning::parse(line, &mut self.shared.sets)?;
+        if let Some(origin) = self.origins.get(&[tuning.gid, tuning.sid]) {
+            tuning.apply(&mut self.set.rules[origin.index]);
+        } else if tuning.sid == 0 {
+            if self.general_tunings == GENERAL_TUNINGS_MAX {
+                let what = format!("sig_id 0 in over {GENERAL_TUNINGS_MAX} lines");
+                return Err(Problem::unsupported(what));
+            }
+            self.general_tunings += 1;
+            self.set.rules.iter_mut().for_each(|rule| tuning.apply(rule));
         }
         Ok(())
     }
@@ -180,7 +253,11 @@ impl<'a> Reader<'a> {
             }
             Entry::Occupied(entry) => entry.into_mut(),
         };
-        if rule.info.rev > self.set.rules[kept.index].info.rev {
+        // A higher revision replaces a rule on purpose.
+        let known = &self.set.rules[kept.index].info;
+        let is_lost = rule.info.rev == known.rev && rule.info.action != Action::Alert;
+        self.set.skipped_verdicts += usize::from(is_lost);
+        if rule.info.rev > known.rev {
             self.set.rules[kept.index] = rule;
             new.index = kept.index;
             core::mem::swap(kept, &mut new);

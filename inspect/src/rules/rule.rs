@@ -1,8 +1,11 @@
 //! A loaded rule: the conditions that the engine tests.
 
 use super::SetId;
+use super::conditions::{Condition, Effect};
+use super::tuning::Suppression;
 use crate::alert::RuleInfo;
 use crate::buffer::{Application, Buffer};
+use crate::byte_set::ByteSet;
 use crate::input::Direction;
 use std::sync::Arc;
 
@@ -38,6 +41,11 @@ pub(crate) const fn application_bit(application: Option<Application>) -> u32 {
         None => 1,
     }
 }
+
+/// Further bits of [`Gate::applications`]: the client has begun with no known protocol.
+pub(crate) const UNKNOWN_CLIENT: u32 = 1 << 30;
+/// Neither end has. Only then may a rule pass an unknown protocol.
+pub(crate) const UNKNOWN_FLOW: u32 = 1 << 31;
 
 /// The addresses and ports of one end.
 #[derive(Clone, Copy, Debug, Default)]
@@ -112,7 +120,7 @@ pub(crate) struct FieldTest {
     pub(crate) interval: Interval,
 }
 
-/// The hash of a flowbit's name.
+/// The hash of the name of a flowbit, a flowint or an xbit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Flowbit(pub(crate) u32);
 
@@ -214,6 +222,8 @@ pub(crate) enum Check {
     Number(Box<Reading>, Usage),
     DataAt(Operand),
     Size(Interval),
+    /// The whole buffer is a member.
+    In(Arc<ByteSet>),
 }
 
 /// One keyword that tests a buffer.
@@ -247,6 +257,8 @@ pub(crate) enum Transform {
     StripWhitespace,
     CompressWhitespace,
     UrlDecode,
+    Md5,
+    Sha256,
 }
 
 /// The steps that test one buffer, and what they have in common.
@@ -311,6 +323,11 @@ pub(crate) struct Rule {
     pub(crate) gate: Gate,
     pub(crate) scope: Scope,
     pub(crate) is_silent: bool,
+    /// Whether Suricata tries it on only one packet of each direction.
+    pub(crate) is_tried_once: bool,
+    pub(crate) conditions: Box<[Condition]>,
+    pub(crate) effects: Box<[Effect]>,
+    pub(crate) suppressions: Vec<Suppression>,
     pub(crate) fields: Box<[FieldTest]>,
     pub(crate) flowbit_tests: Box<[FlowbitTest]>,
     pub(crate) flowbit_changes: Box<[FlowbitChange]>,
@@ -318,6 +335,11 @@ pub(crate) struct Rule {
 }
 
 impl Rule {
+    /// Whether it tests only addresses and ports. Such rules run before all others.
+    pub(crate) fn is_of_ends(&self) -> bool {
+        self.is_tried_once && !self.gate.needs_application()
+    }
+
     /// Returns the steps that test the payload or the stream.
     pub(crate) fn payload(&self) -> Option<&Section> {
         self.sections.iter().find(|section| section.buffer.is_none())
@@ -338,6 +360,8 @@ impl Rule {
             + texts.map(|text| size_of::<String>() + text.len()).sum::<usize>()
             + steps.map(step_bytes).sum::<usize>()
             + size_of_val(&*self.fields)
+            + size_of_val(&*self.conditions)
+            + size_of_val(&*self.effects)
             + size_of_val(&*self.flowbit_tests)
             + size_of_val(&*self.flowbit_changes)
             + size_of_val(&*self.sections)

@@ -19,6 +19,31 @@ pub(crate) struct Span {
     pub(crate) last: u128,
 }
 
+const IPV4: Span = Span { first: 0xffff << 32, last: (1 << 48) - 1 };
+/// The spans of each IP version.
+const VERSIONS: [&[Span]; 2] = [
+    &[IPV4],
+    &[Span { first: 0, last: IPV4.first - 1 }, Span { first: IPV4.last + 1, last: u128::MAX }],
+];
+
+impl Span {
+    fn within(self, others: &[Self]) -> impl Iterator<Item = Self> {
+        let cut =
+            move |it: &Self| Self { first: self.first.max(it.first), last: self.last.min(it.last) };
+        others.iter().map(cut).filter(|span| span.first <= span.last)
+    }
+}
+
+/// A list of a rule.
+#[derive(Clone, Copy)]
+pub(super) struct List {
+    /// As in Suricata, a negation leaves only the rest of its own IP version.
+    pub(super) exact: SetId,
+    /// A list that only negates also has the other version here.
+    pub(super) wide: SetId,
+    pub(super) has_negation: bool,
+}
+
 /// Sorted spans that do not touch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Set(Vec<Span>);
@@ -92,13 +117,16 @@ impl Kind {
         Span { first: 0, last: if self == Self::Ports { u16::MAX.into() } else { u128::MAX } }
     }
 
-    fn span(self, text: &str) -> Parsed<Span> {
+    fn spans(self, text: &str) -> Parsed<Vec<Span>> {
         let (span, what) = match self {
-            _ if text.eq_ignore_ascii_case("any") => return Ok(self.all()),
+            _ if text.eq_ignore_ascii_case("any") => return Ok(vec![self.all()]),
             Self::Addresses => (address_span(text), "an address, a network or a range"),
             Self::Ports => (port_span(text), "a port or a range of ports"),
         };
-        span.filter(|span| span.first <= span.last).ok_or_else(|| Problem::expected(what, text))
+        let span = span.filter(|span| span.first <= span.last);
+        let span = span.ok_or_else(|| Problem::expected(what, text))?;
+        let is_around_ipv4 = span.first < IPV4.first && span.last >= IPV4.last;
+        Ok(if is_around_ipv4 { span.within(VERSIONS[1]).collect() } else { vec![span] })
     }
 }
 
@@ -135,9 +163,22 @@ struct Members {
     plain: Vec<Span>,
     negated: Vec<Span>,
     has_plain: bool,
+    has_negation: bool,
 }
 
 impl Members {
+    /// Adds each IP version that only negations name.
+    fn with_versions(mut self, kind: Kind) -> Self {
+        for version in VERSIONS.into_iter().filter(|_| kind == Kind::Addresses) {
+            let has = |all: &[Span]| all.iter().any(|it| it.within(version).next().is_some());
+            if has(&self.negated) && !has(&self.plain) {
+                self.plain.extend(version);
+                self.has_plain = true;
+            }
+        }
+        self
+    }
+
     fn into_set(self, kind: Kind) -> Set {
         let plain = Set::union(if self.has_plain { self.plain } else { vec![kind.all()] });
         if self.negated.is_empty() {
@@ -155,6 +196,7 @@ impl Members {
 
     /// Adds an inner list. One that only negates takes its members out of this list.
     fn add(&mut self, inner: Self, is_negated: bool, kind: Kind) {
+        self.has_negation |= is_negated || inner.has_negation;
         if is_negated && inner.has_plain {
             self.negated.extend(inner.into_set(kind).0);
         } else if is_negated || inner.has_plain {
@@ -173,7 +215,7 @@ pub(super) struct Sets<'a> {
     variables: Option<&'a Variables>,
     sets: Vec<Set>,
     /// For each kind.
-    by_text: [BTreeMap<String, Parsed<SetId>>; 2],
+    by_text: [BTreeMap<String, Parsed<List>>; 2],
     by_variable: [BTreeMap<String, Parsed<Members>>; 2],
     copied_ranges: usize,
 }
@@ -201,25 +243,30 @@ impl<'a> Sets<'a> {
         self.sets
     }
 
-    pub(super) fn parse(&mut self, text: &str, kind: Kind) -> Parsed<SetId> {
+    pub(super) fn parse(&mut self, text: &str, kind: Kind) -> Parsed<List> {
         if let Some(known) = self.by_text[kind as usize].get(text) {
             return known.clone();
         }
-        let id = self.whole(text, kind, 0).and_then(|members| self.add(members, kind));
+        let id = self.whole(text, kind, 0).and_then(|members| {
+            let Members { has_plain, has_negation, .. } = members;
+            let exact = (!has_plain).then(|| members.clone().with_versions(kind).into_set(kind));
+            let wide = members.into_set(kind);
+            if wide.0.is_empty() {
+                return Err(Problem::syntax("the negations leave nothing that could match"));
+            }
+            let wide = self.add(wide, kind);
+            Ok(List { exact: exact.map_or(wide, |it| self.add(it, kind)), wide, has_negation })
+        });
         self.by_text[kind as usize].insert(text.to_owned(), id.clone());
         id
     }
 
-    fn add(&mut self, members: Members, kind: Kind) -> Parsed<SetId> {
-        let set = members.into_set(kind);
-        match set.0[..] {
-            [] => Err(Problem::syntax("the negations leave nothing that could match")),
-            [span] if span == kind.all() => Ok(SetId::ANY),
-            _ => {
-                self.sets.push(set);
-                Ok(SetId(self.sets.len() as u32 - 1))
-            }
+    fn add(&mut self, set: Set, kind: Kind) -> SetId {
+        if set.0 == [kind.all()] {
+            return SetId::ANY;
         }
+        self.sets.push(set);
+        SetId(self.sets.len() as u32 - 1)
     }
 
     fn whole(&mut self, mut text: &str, kind: Kind, depth: usize) -> Parsed<Members> {
@@ -258,7 +305,7 @@ impl<'a> Sets<'a> {
         if let Some(name) = word.trim().strip_prefix('$') {
             return self.variable(name, kind, depth);
         }
-        Ok(Members { plain: vec![kind.span(word.trim())?], negated: Vec::new(), has_plain: true })
+        Ok(Members { plain: kind.spans(word.trim())?, has_plain: true, ..Members::default() })
     }
 
     fn variable(&mut self, name: &str, kind: Kind, depth: usize) -> Parsed<Members> {

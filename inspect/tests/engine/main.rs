@@ -5,6 +5,7 @@ mod flows;
 mod keywords;
 mod loading;
 mod reassembler;
+mod side_files;
 mod splits;
 
 use nearstate_inspect::{Engine, RuleFile, RuleSet, Variables};

@@ -67,7 +67,9 @@ pub fn inspect(
 ) -> Result<(), InspectError> {
     let mut source = Source::open(capture, FRAME_BYTES, settings.verifies_checksums)?;
     let mut replay = LocalReplay::new(load_rules(settings)?)?;
+    let mut alerts = 0;
     let mut write = |lines: Vec<Line>, mender: &Mender| {
+        alerts += lines.iter().filter(|line| line.text.contains(r#""event_type":"alert""#)).count();
         let mut texts = lines.into_iter().map(|line| mender.with_originals(line.text));
         texts.try_for_each(|text| writeln!(sink, "{text}")).map_err(InspectError::Output)
     };
@@ -78,7 +80,7 @@ pub fn inspect(
     sink.flush().map_err(InspectError::Output)?;
     source.tell();
     tell_blind_spots(&replay.node.counters);
-    tell_totals(source.reader.packets(), replay.alerts());
+    tell_totals(source.reader.packets(), alerts);
     Ok(())
 }
 

@@ -59,8 +59,11 @@ pub fn inspect_on_cluster(
     } = nodes;
     plan.check()?;
     let chain = super::load_rules(settings)?;
-    let rules = settings.rules.iter().map(|path| for_nodes(path)).collect::<Result<_, _>>()?;
-    plan.chain = InspectSettings { rules, ..settings.clone() }.chain();
+    let mut shared = settings.clone();
+    for path in shared.side_files.values_mut().flatten().chain(&mut shared.rules) {
+        *path = for_nodes(path)?;
+    }
+    plan.chain = shared.chain();
     let (frames, alone) = read(&mut source, LocalReplay::new(chain.clone())?)?;
     let script = Script::new(frames, &FlowRoles::inside_initiators());
     let staging = Staging::with_packets_after_kill(script.len(), plan.kill_percent);

@@ -29,6 +29,12 @@ pub enum Midstream {
 pub struct InspectSettings {
     /// The rule files.
     pub rules: Vec<PathBuf>,
+    /// Further files, by their key in `[chain.ips]`.
+    #[doc(hidden)]
+    pub side_files: BTreeMap<&'static str, Vec<PathBuf>>,
+    /// The value of the key `log`.
+    #[doc(hidden)]
+    pub log: Vec<String>,
     /// The values of variables, by their names without `$`.
     pub variables: BTreeMap<String, String>,
     /// What happens to a connection without a start.
@@ -49,7 +55,8 @@ impl InspectSettings {
 
     /// Returns a chain of these functions, with `ips` in this mode.
     pub(crate) fn chain_of(&self, functions: &[&str], mode: &str) -> ChainConfig {
-        let files: Vec<_> = self.rules.iter().map(|it| it.to_string_lossy().into_owned()).collect();
+        let texts = |all: &[PathBuf]| Vec::from_iter(all.iter().map(|it| it.display().to_string()));
+        let files = texts(&self.rules);
         let variable =
             |(name, value): (&String, &String)| (name.clone(), with_stand_ins(value).into());
         let variables: Table = self.variables.iter().map(variable).collect();
@@ -61,6 +68,9 @@ impl InspectSettings {
             encrypted = encrypted
         };
         ips.extend(self.depth_bytes.map(|bytes| ("depth_bytes".to_owned(), bytes.into())));
+        let lists = self.side_files.iter().map(|(key, all)| (*key, texts(all)));
+        let lists = lists.chain([("log", self.log.clone())]).filter(|(_, all)| !all.is_empty());
+        ips.extend(lists.map(|(key, all)| (key.to_owned(), all.into())));
         let midstream = if self.midstream == Midstream::Pass { "pass" } else { "inspect" };
         let reassembly = toml::toml! {
             midstream = midstream

@@ -60,10 +60,10 @@ pub use messages::tenants::{
     TenantAnswer, TenantAtNode, TenantChange, TenantOutcome, TenantQuestion, TenantRoom,
     TenantsAtNode,
 };
+pub use messages::{domains, feeds, typed};
 pub use messages::{
     dry_run, edge_state, kernel_flow, live, placement, routing_state, witness_records,
 };
-pub use messages::{feeds, typed};
 pub use metrics::problems::{Judge, ProblemLabels, set_judge};
 use nearstate_store::{ClusterKey, NodeId};
 use node::run_node;

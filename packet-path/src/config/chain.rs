@@ -367,6 +367,9 @@ pub struct FirewallConfig {
     /// Whether nodes count the decisions of each rule, even if no rule has a name.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub count_rules: bool,
+    /// Whether nodes report the domains of all flows from inside, and drop none for its domain.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub learn_domains: bool,
     /// The version of the rules. Increase it with every change of them.
     #[serde(default)]
     pub rule_epoch: u64,

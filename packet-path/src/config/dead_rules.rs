@@ -79,7 +79,8 @@ struct Shape {
 impl Shape {
     /// Returns `None` for a rule that is not judged, such as one with a set that is still empty.
     fn of(rule: &FullRule) -> Option<Self> {
-        Self::of_selector(&rule.selector, rule.plain.is_some())
+        let shape = Self::of_selector(&rule.selector, rule.plain.is_some())?;
+        Some(Self { is_exact: shape.is_exact && rule.domains.is_none(), ..shape })
     }
 
     fn of_selector(selector: &Selector, is_plain: bool) -> Option<Self> {

@@ -273,6 +273,11 @@ fn firewall(old: Option<&FirewallConfig>, new: Option<&FirewallConfig>, lines: &
     if old.is_some_and(|it| it.count_rules) != new.is_some_and(|it| it.count_rules) {
         lines.push("firewall: `count_rules` changes no verdict".to_owned());
     }
+    match [old, new].map(|it| it.is_some_and(|it| it.learn_domains)) {
+        [false, true] => lines.push("WARNING: with `learn_domains` all domains pass".to_owned()),
+        [true, false] => lines.push("firewall: rules with `domain` now drop".to_owned()),
+        _ => {}
+    }
     let old = rules(old);
     let new = rules(new);
     if old != new {

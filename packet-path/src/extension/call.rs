@@ -15,8 +15,9 @@ use crate::functions::connection_tag::Layout;
 use crate::nf::decisions::Decisions;
 use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::packet::headers::tcp::TcpSegment;
+use crate::packet::headers::tcp::flags;
 use crate::packet::headers::udp;
-use crate::packet::parsed::Transport;
+use crate::packet::parsed::{Parsed, Transport};
 use crate::tail::TailSize;
 use crate::verdict::{DropReason, Verdict};
 use nearstate_placement::steering::steer::steer_hash;
@@ -430,6 +431,37 @@ impl<'a> Call<'a> {
             Verdict::Commit => Err(Halt(Cause::Commit)),
             Verdict::Choose => Err(Halt(Cause::Choose)),
             Verdict::Drop(reason) => Err(reason.into()),
+        }
+    }
+
+    /// Commits what the built-in functions would change if this segment were a valid reset.
+    /// Returns false if one of them would drop that.
+    pub(crate) fn abort_connection(&mut self) -> Result<bool, Halt> {
+        let transport = Transport::Tcp { flags: flags::RST | flags::ACK };
+        let parsed = Parsed { transport, is_stray: false, ..*self.packet.parsed };
+        let Packet { frame, side, tenant, .. } = self.packet;
+        let mut translated = None;
+        let mut reset = Packet::new((frame, side), &parsed, tenant, &mut translated);
+        let mut changes = Changes::default();
+        let mut decisions = Decisions::NONE;
+        let all = self.built_in();
+        let order =
+            (0..all.len()).map(|at| if side == Side::Inside { at } else { all.len() - 1 - at });
+        let skipped = self.skipped;
+        for function in order.filter(|at| !skipped.has(*at)).map(|at| &all[at]) {
+            let state =
+                function.key(&reset).map_or(Ok(None), |key| self.peek(self.slot(), &key))?;
+            let decide = |it: &mut Changes| {
+                function.decide(self.now(), &mut reset, state.as_ref(), it, &mut decisions)
+            };
+            if append(&mut changes, decide)? != Verdict::Forward {
+                return Ok(false);
+            }
+        }
+        if changes.writes.is_empty() {
+            Ok(true)
+        } else {
+            Err(self.commit(self.slot(), |it| *it = changes))
         }
     }
 

@@ -56,6 +56,8 @@ pub struct Program {
     pub(super) for_fragments: Option<Stage>,
     pub functions: Vec<Added>,
     pub(crate) counters: Vec<Arc<CounterName>>,
+    /// The number of rules that may drop or pass, and that a function could not load.
+    pub skipped_verdicts: usize,
 }
 
 /// A read of a function.
@@ -128,7 +130,13 @@ impl Program {
     /// Returns the program of a chain that has only so many built-in functions.
     pub(crate) fn of_built_in(count: usize) -> Self {
         let root = Stage::Row((0..count).map(Stage::BuiltIn).collect());
-        Self { root, for_fragments: None, functions: Vec::new(), counters: Vec::new() }
+        Self {
+            skipped_verdicts: 0,
+            root,
+            for_fragments: None,
+            functions: Vec::new(),
+            counters: Vec::new(),
+        }
     }
 
     /// Returns the memory of all functions for one pipe.

@@ -56,6 +56,7 @@ struct Parts {
     places: Vec<Place>,
     phases: Vec<Phase>,
     counters: Vec<Arc<CounterName>>,
+    skipped_verdicts: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,6 +180,10 @@ impl<'a> Setup<'a> {
         self.place(Place::Around(name), Box::new(function));
     }
 
+    pub(crate) const fn note_skipped_verdicts(&mut self, rules: usize) {
+        self.parts.skipped_verdicts += rules;
+    }
+
     /// Puts a part around the function that it belongs to.
     pub(crate) fn wrap_whole(&mut self, function: impl PacketFunction) {
         self.wrap(self.listed(), function);
@@ -225,12 +230,12 @@ impl Program {
         }
         let stages = names.into_iter().chain([HAIRPIN]).filter_map(|name| parts.stage(name, built));
         let root = parts.wrapped(EDGE, parts.wrapped(CHAIN, row(stages.collect())));
-        let Parts { functions, counters, .. } = parts;
+        let Parts { functions, counters, skipped_verdicts, .. } = parts;
         let seeing = (0..).zip(&functions).filter(|(_, it)| it.function.sees_later_fragments());
         let seeing: Vec<_> =
             seeing.map(|(number, _)| Stage::Added { number, inner: None }).collect();
         let for_fragments = (!seeing.is_empty()).then(|| row(seeing));
-        Ok(Some(Self { root, for_fragments, functions, counters }))
+        Ok(Some(Self { root, for_fragments, functions, counters, skipped_verdicts }))
     }
 
     /// Returns the number of steps in a trace.

@@ -31,6 +31,7 @@ pub static SHIPPED: &[&Definition] = &[
     &tftp::TFTP,
     &firewall::guards::LIMITS,
     &firewall::guards::TCP_WINDOW,
+    &firewall::domains::DOMAINS,
     &reassembly::REASSEMBLY,
     &ips::IPS,
     &built_in::NAT,

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! allow|deny|reject  in|out  PROTOCOLS [type TYPES]
-//!     [from ADDRESSES] [port PORTS] [to ADDRESSES] [port PORTS]  [log] [name NAME]
+//!     [from ADDRESSES] [port PORTS] [to ADDRESSES] [port PORTS]
+//!     [domain DOMAINS [resolved]]  [log] [name NAME]
 //!
 //! allow out tcp from 10.0.0.0/8 to any port 80,443
 //! reject in tcp from not @office to any port 22 log name ssh
@@ -16,6 +17,7 @@
 //! Rules decide on the first packet of a flow; the flow's state decides on later packets. This
 //! module reads no state.
 
+pub(crate) mod domains;
 mod element;
 mod index;
 mod list;
@@ -40,7 +42,7 @@ use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::Endpoint;
 pub(crate) use ranges::{IPV4, Span};
 pub(crate) use selector::{IcmpAnswer, Point, Selector};
-pub(crate) use sets::{Set, SetBuilder, Sets, check_count, elements_of, words_in};
+pub(crate) use sets::{Set, SetBuilder, Sets, check_count, domains_in, elements_of, words_in};
 use thiserror::Error;
 pub(crate) use zones::Passage;
 

@@ -4,6 +4,7 @@ pub(super) mod backends;
 pub(super) mod capacity;
 pub(super) mod config;
 pub(super) mod decisions;
+pub(super) mod domains;
 pub(super) mod drain;
 pub(super) mod edge;
 pub(super) mod forget;

@@ -48,6 +48,7 @@ pub(super) fn as_tables(seen: &ClusterStatus, width: usize) -> String {
         Subject::Majority,
         Subject::Services,
         Subject::Feeds,
+        Subject::Policy,
         Subject::Voters,
         Subject::Room,
         Subject::Lag,

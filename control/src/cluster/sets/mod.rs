@@ -33,7 +33,7 @@ pub struct SetList {
 pub struct SetSummary {
     /// The name, which rules write behind `@`.
     pub name: String,
-    /// `addresses`, `ports` or `empty`.
+    /// `addresses`, `ports`, `domains` or `empty`.
     pub kind: &'static str,
     /// The number of elements. Those that overlap or touch count as one.
     pub size: usize,

@@ -109,7 +109,7 @@ impl Body {
     ) -> bool {
         let key = key(cursor, self.head_bytes, context);
         let Context { input, scratch, visit, .. } = context;
-        let Caches { heads, decoders, window: copy } = &mut scratch.http;
+        let Caches { heads, decoders, window: copy, .. } = &mut scratch.http;
         let shown_bytes = self.shown_bytes as usize;
         let raw_room = MESSAGE_BYTES_MAX - cursor.held_bytes as usize;
         let room =

@@ -7,10 +7,13 @@ mod body;
 mod decoder;
 mod framing;
 mod head;
+mod hpack;
+mod huffman;
 mod inflate;
 mod multipart;
 mod start_line;
 mod uri;
+pub(super) mod version2;
 
 use memchr::{memchr, memchr_iter};
 
@@ -38,6 +41,7 @@ pub(super) struct Caches {
     decoders: Cache<Decoder>,
     /// The window of a body that needs no decoder.
     window: Vec<u8>,
+    blocks: version2::Blocks,
 }
 
 impl Caches {
@@ -45,6 +49,7 @@ impl Caches {
         Self {
             heads: Cache::new(CACHED_HEADS, Head::new),
             decoders: Cache::new(CACHED_DECODERS, Decoder::new),
+            blocks: version2::Blocks::new(),
             window: Vec::with_capacity(super::limits::BODY_BYTES_MAX),
         }
     }

@@ -1,5 +1,6 @@
 //! The keywords that test bytes, and those that choose their buffer.
 
+mod members;
 mod names;
 mod numbers;
 mod section;
@@ -8,6 +9,7 @@ use super::expression::Expressions;
 use super::problem::{Parsed, Problem, quoted};
 use super::rule::{Check, Content, Operand, Section, Step, Transform, VARIABLES_MAX, rarity};
 use super::values::{content_bytes, interval, negation, number, parts, unquoted};
+use crate::alert::Target;
 use crate::buffer::Buffer;
 
 /// The bytes that a step tests. Steps with equal subjects form one section.
@@ -17,6 +19,8 @@ struct Subject {
     transforms: Vec<Transform>,
     /// Tells apart the uses of a buffer that a message may have several times.
     usage: usize,
+    /// `ip.src` or `ip.dst`, which only datasets test.
+    address: Option<Target>,
 }
 
 impl Subject {
@@ -67,6 +71,8 @@ impl<'a> Steps<'a> {
                 return Err(Problem::syntax("bsize needs a sticky buffer before it"));
             }
             "bsize" => self.push(Step::new(Check::Size(interval(value)?), false, false)),
+            "ssl_state" => self.tls_states(value)?,
+            "tls.version" | "ssl_version" => self.tls_versions(value)?,
             "urilen" => self.uri_length(value)?,
             _ if !self.apply_flag(keyword)? => return Ok(false),
             _ if !value.is_empty() => return Err(Problem::expected("`;`", value)),
@@ -86,6 +92,8 @@ impl<'a> Steps<'a> {
                 self.modify(|content| length = content.bytes.len())?;
                 self.place("depth", &length.to_string())?;
             }
+            "ip.src" => self.choose_address(Target::Source)?,
+            "ip.dst" => self.choose_address(Target::Destination)?,
             "pkt_data" => self.choose(None)?,
             _ => return self.apply_buffer(keyword),
         }
@@ -113,6 +121,9 @@ impl<'a> Steps<'a> {
         self.choose(None)?;
         let mut sections = Vec::new();
         while let Some(subject) = self.entries.first().map(|entry| entry.subject.clone()) {
+            if subject.address.is_some() {
+                return Err(Problem::unsupported("a test of ip.src or ip.dst without a dataset"));
+            }
             let entries = self.entries.extract_if(.., |entry| entry.subject == subject);
             let steps = entries.map(|entry| entry.step).collect();
             sections.push(section::build(subject, steps)?);
@@ -122,7 +133,7 @@ impl<'a> Steps<'a> {
     }
 
     fn choose(&mut self, buffer: Option<Buffer>) -> Parsed<()> {
-        if self.is_sticky_unused && self.sticky.buffer != buffer {
+        if self.is_sticky_unused && (self.sticky.buffer != buffer || buffer.is_none()) {
             return Err(Problem::syntax("nothing tests the previous sticky buffer"));
         }
         let is_repeated = matches!(
@@ -130,7 +141,7 @@ impl<'a> Steps<'a> {
             Some(Buffer::DnsQuery | Buffer::HttpRequestHeader | Buffer::HttpResponseHeader)
         );
         let usage = if is_repeated { self.entries.len() } else { 0 };
-        self.sticky = Subject { buffer, transforms: Vec::new(), usage };
+        self.sticky = Subject { buffer, usage, ..Subject::default() };
         self.is_sticky_unused = buffer.is_some();
         Ok(())
     }

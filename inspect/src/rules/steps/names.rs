@@ -8,6 +8,13 @@ pub(super) fn sticky(keyword: &str) -> Option<Buffer> {
     Some(match keyword {
         "dns.query" | "dns_query" => Buffer::DnsQuery,
         "tls.sni" | "tls_sni" => Buffer::TlsSni,
+        "quic.sni" => Buffer::QuicSni,
+        "quic.version" => Buffer::QuicVersion,
+        "ja3.hash" | "ja3_hash" => Buffer::Ja3Hash,
+        "ja3.string" | "ja3_string" => Buffer::Ja3String,
+        "ja3s.hash" => Buffer::Ja3sHash,
+        "ja3s.string" => Buffer::Ja3sString,
+        "ja4.hash" | "ja4_hash" => Buffer::Ja4Hash,
         "http.method" => Buffer::HttpMethod,
         "http.uri" => Buffer::HttpUri,
         "http.uri.raw" => Buffer::HttpUriRaw,
@@ -90,6 +97,8 @@ pub(super) fn transform(keyword: &str) -> Option<Transform> {
         "header_lowercase" => Transform::HeaderLowercase,
         "strip_whitespace" => Transform::StripWhitespace,
         "compress_whitespace" => Transform::CompressWhitespace,
+        "to_md5" => Transform::Md5,
+        "to_sha256" => Transform::Sha256,
         "url_decode" => Transform::UrlDecode,
         _ => return None,
     })

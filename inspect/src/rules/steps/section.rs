@@ -35,7 +35,7 @@ fn needs_end(step: &Step) -> bool {
         Check::Content(content) => step.is_negated || content.is_at_end,
         Check::Expression(_) | Check::DataAt(_) => step.is_negated,
         Check::Number(..) => false,
-        Check::Size(_) => true,
+        Check::Size(_) | Check::In(_) => true,
     }
 }
 
@@ -64,7 +64,7 @@ fn check_variables(steps: &[Step]) -> Parsed<bool> {
             }
             Check::Number(reading, _) => [Some(reading.offset), None],
             Check::DataAt(position) => [Some(*position), None],
-            Check::Expression(_) | Check::Size(_) => [None; 2],
+            Check::Expression(_) | Check::Size(_) | Check::In(_) => [None; 2],
         };
         let is_foreign =
             |operand| matches!(operand, Some(Operand::Variable(it)) if !defined.contains(&it));

@@ -3,6 +3,7 @@
 //! [`writer`] takes alerts from the pipes, and confirms them once [`spool`] has written their lines
 //! to the [`file`]. Each has a thread, which starts with the first chain that inspects packets.
 
+mod domains;
 mod file;
 pub(crate) mod recent;
 pub(crate) mod signatures;
@@ -12,6 +13,7 @@ pub(crate) mod writer;
 pub(crate) use file::Destination;
 
 use super::messages::alerts::Signatures;
+use domains::SeenDomains;
 use recent::Recent;
 use spool::Spool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,11 +25,16 @@ const TARGET: &str = "nearstate::alerts";
 #[derive(Debug, Default)]
 pub(crate) struct AlertState {
     recent: Mutex<Recent>,
+    domains: Mutex<SeenDomains>,
     pub(crate) spool: Spool,
     signatures: Mutex<Option<Arc<Signatures>>>,
 }
 
 impl AlertState {
+    pub(crate) fn domains(&self) -> MutexGuard<'_, SeenDomains> {
+        lock(&self.domains)
+    }
+
     pub(crate) fn recent(&self) -> MutexGuard<'_, Recent> {
         lock(&self.recent)
     }

@@ -10,6 +10,7 @@ use crate::counters::Counters;
 use crate::functions::ips::settings::is_listed;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
+use nearstate_inspect::Audience;
 use nearstate_store::host::clock::{boot_now, wall_ms};
 use nearstate_store::{Doorbell, RegionError, TenantId};
 use std::collections::BTreeMap;
@@ -87,7 +88,7 @@ impl AlertWriter {
 
     /// Starts the threads if this chain needs them and they do not run yet.
     pub(crate) fn serve(&mut self, chain: &ChainConfig) -> io::Result<()> {
-        if is_listed(chain) { self.start() } else { Ok(()) }
+        if is_listed(chain) || chain.may_read_domains() { self.start() } else { Ok(()) }
     }
 
     fn start(&mut self) -> io::Result<()> {
@@ -153,21 +154,26 @@ impl Collector {
         let mut lines = String::new();
         let mut names = BTreeMap::new();
         for pipe in &self.pipes {
-            let before = alerts.len();
+            let mut count = 0;
             for mut alert in pipe.counters.functions.alerts.take() {
                 let id = alert.tenant;
                 let name = names.entry(id).or_insert_with(|| (self.tenants.0)(TenantId(id)));
                 alert.tenant = if name.is_some() { id } else { 0 };
+                count += 1;
+                if let Some(audience) = alert.of_firewall
+                    && (!self.state.domains().add(&alert) || audience == Audience::Report)
+                {
+                    continue;
+                }
                 let line = alert.to_eve_of(name.as_deref(), at, Some(&self.host));
                 lines.extend([&line, "\n"]);
                 alerts.push((alert, line));
             }
-            counts.push(alerts.len() - before);
+            counts.push(count);
         }
-        if alerts.is_empty() {
-            return;
+        if !lines.is_empty() {
+            self.state.spool.write(lines.as_bytes());
         }
-        self.state.spool.write(lines.as_bytes());
         // The lines may be unwritten now, so their packets must end with the node.
         if self.has_ended.load(Ordering::SeqCst) {
             return;
@@ -176,6 +182,7 @@ impl Collector {
             pipe.counters.functions.alerts.confirm(count);
             pipe.bell.ring();
         }
+        alerts.retain(|(alert, _)| alert.logged.is_none());
         let mut recent = self.state.recent();
         // A reader takes its time under the same lock, so its cursor skips no alert.
         let now = boot_now();

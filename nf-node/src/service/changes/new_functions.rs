@@ -4,7 +4,7 @@
 
 use crate::chain::{Chain, Function};
 use crate::config::chain::{ChainConfig, ServiceConfig};
-use crate::functions::SHIPPED;
+use crate::functions::{SHIPPED, ips};
 use crate::service::messages::live::{LiveAnswer, LiveQuestion};
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::cluster::Cluster;
@@ -50,6 +50,8 @@ pub(crate) fn needs_level_3(config: &ChainConfig, chain: &Chain) -> Option<&'sta
         ("a mapping for each connection", config.maps_connections()),
         ("`service_timeout`", !config.service_timeouts.is_empty()),
         ("`url` or `timeout_s` of a set", config.has_feeds()),
+        ("a firewall that reads domains", chain.runs("domains")),
+        ("a set of domains", config.sets.iter().any(|set| set.domains)),
         ("[chain.dns]", config.dns.is_some()),
         ("a named pool", config.nat.iter().any(|nat| !nat.pools.is_empty())),
         ("`check_handshake`", config.firewall.iter().any(|it| it.check_handshake.is_some())),
@@ -57,7 +59,9 @@ pub(crate) fn needs_level_3(config: &ChainConfig, chain: &Chain) -> Option<&'sta
         ("a second forward to one inside endpoint", chain.built_in().iter().any(shares)),
     ];
     let of_services = config.services().iter().find_map(ServiceConfig::needs_level_3);
-    of_services.or(features.into_iter().find_map(|(feature, is_used)| is_used.then_some(feature)))
+    of_services
+        .or(ips::settings::needs_level_3(config))
+        .or(features.into_iter().find_map(|(feature, is_used)| is_used.then_some(feature)))
 }
 
 /// Returns the functions that a change adds, except the shipped ones.

@@ -4,6 +4,7 @@ mod adoption;
 mod alerts;
 mod balancer;
 mod detours;
+mod domains;
 mod edge;
 mod feedback;
 mod feeds;
@@ -33,6 +34,7 @@ pub(crate) fn all(config: &NodeConfig) -> Vec<Box<dyn Feature>> {
         Box::new(sockets),
         Box::new(feedback::FeedbackLoop::default()),
         Box::new(edge::Edge),
+        Box::new(domains::Domains),
         Box::new(meter::Meter),
         Box::new(alerts::Alerts),
         Box::new(kernel_path::KernelPath),

@@ -4,6 +4,7 @@ pub(crate) mod alerts;
 pub(crate) mod backends;
 pub(crate) mod control_message;
 pub(crate) mod detours;
+pub mod domains;
 pub mod dry_run;
 pub mod edge_state;
 pub(crate) mod envelope;

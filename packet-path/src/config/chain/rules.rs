@@ -1,6 +1,7 @@
 //! The firewall's rules as the settings give them: a list, a file, and the sets of the chain.
 
 use super::{ChainConfig, ChainConfigError, FirewallConfig};
+use crate::nf::rules::domains::may_name_domains;
 use crate::nf::rules::{FullRule, RULES_MAX, Rule, RuleError, RuleSet, RuleSetError};
 
 /// Most rules that nodes of level 1 accept.
@@ -9,6 +10,16 @@ const LEVEL_1_RULES_MAX: usize = 1024;
 const LEVEL_1_TEXT_MAX: usize = 256;
 
 impl ChainConfig {
+    /// Whether the firewall reads the domains of flows, by a glance at its rules.
+    #[doc(hidden)]
+    pub fn may_read_domains(&self) -> bool {
+        self.firewall.as_ref().is_some_and(|it| {
+            let of_file = it.rules_file.iter().flat_map(|file| file.lines()).flatten();
+            let mut all = it.rules.iter().map(String::as_str).chain(of_file.map(|it| it.1));
+            it.learn_domains || all.any(may_name_domains)
+        })
+    }
+
     /// Builds the firewall's rules: those of `rules`, and then those of `rules_file`.
     ///
     /// # Errors
@@ -42,9 +53,13 @@ impl FirewallConfig {
     #[must_use]
     pub fn counts(&self, rules: &RuleSet) -> bool {
         let asks = |it: &FullRule| {
-            it.rejects || it.logs || it.name().is_some() || it.selector.names_answers()
+            it.rejects
+                || it.logs
+                || it.name().is_some()
+                || it.selector.names_answers()
+                || it.domains.is_some()
         };
-        self.count_rules || rules.all().iter().any(asks)
+        self.count_rules || self.learn_domains || rules.all().iter().any(asks)
     }
 
     /// Whether nodes of level 1 can read all of `rules`.

@@ -5,20 +5,27 @@ use super::{ChainConfig, ChainConfigError};
 use crate::config::feeds::{self, JsonPath, Url};
 use crate::config::files::SettingsFile;
 use crate::duration;
-use crate::nf::rules::{Element, Kind, Set, SetBuilder, Sets, check_count, elements_of};
+use crate::nf::rules::domains::{patterns_of, written};
+use crate::nf::rules::{
+    Element, Kind, Set, SetBuilder, Sets, check_count, domains_in, elements_of,
+};
 use serde::{Deserialize, Deserializer, Serialize};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Most sets of a chain.
 const SETS_MAX: usize = 4096;
 
-/// A named set of addresses or of ports.
+/// A named set of addresses, of ports or of domains.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct SetConfig {
     /// The name, which rules write behind `@`.
     pub name: String,
+    /// Whether the elements are domains.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub domains: bool,
     /// Addresses, prefixes and ranges of addresses; or ports and ranges of ports.
     #[serde(default, deserialize_with = "texts", skip_serializing_if = "Vec::is_empty")]
     pub elements: Vec<String>,
@@ -63,12 +70,26 @@ fn wrong(key: impl Into<String>, message: String) -> WrongKey {
     WrongKey { key: key.into(), message }
 }
 
+enum Listed {
+    Element(Element),
+    Domain(String),
+}
+
+impl core::fmt::Display for Listed {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        match self {
+            Self::Element(element) => element.fmt(f),
+            Self::Domain(domain) => domain.fmt(f),
+        }
+    }
+}
+
 /// What a set has, after its file and its exceptions.
 #[derive(Debug)]
 pub struct SetContent(Set);
 
 impl SetContent {
-    /// Returns `addresses` or `ports`, and `None` if the set lists nothing.
+    /// Returns `addresses`, `ports` or `domains`, and `None` if the set lists nothing.
     #[must_use]
     pub fn kind(&self) -> Option<&'static str> {
         self.0.kind.map(Kind::name)
@@ -76,7 +97,7 @@ impl SetContent {
 
     /// Returns the elements in order. Those that overlap or touch are joined.
     pub fn elements(&self) -> impl Iterator<Item = impl core::fmt::Display> {
-        self.0.elements()
+        self.0.elements().map(Listed::Element).chain(self.0.domains.elements().map(Listed::Domain))
     }
 
     /// Whether the set has a part of an element.
@@ -90,6 +111,9 @@ impl SetContent {
     /// # Errors
     /// If the text is no element.
     pub fn contains(&self, element: &str) -> Result<bool, String> {
+        if self.0.kind == Some(Kind::Domains) {
+            return Ok(patterns_of(element.trim())?.iter().all(|it| self.0.domains.has(it)));
+        }
         Ok(self.0.covers(element.trim().parse()?))
     }
 }
@@ -103,8 +127,14 @@ impl SetConfig {
 
     fn build(&self) -> Result<Set, WrongKey> {
         // A kind that came with a feed could make the rules invalid.
-        let mut set =
-            if self.has_feed() { SetBuilder::of_addresses() } else { SetBuilder::default() };
+        let mut set = match (self.has_feed(), self.domains) {
+            (true, true) => {
+                return Err(wrong("domains", "they exclude `url` and `timeout_s`".into()));
+            }
+            (true, false) => SetBuilder::of_addresses(),
+            (false, true) => SetBuilder::of_domains(),
+            (false, false) => SetBuilder::default(),
+        };
         self.fed.iter().for_each(|text| set.include_fed(text));
         if let Some(file) = &self.file {
             for (number, line) in file.lines().map_err(|why| wrong("file", why))? {
@@ -136,6 +166,9 @@ impl SetConfig {
     /// # Errors
     /// If an element is wrong.
     pub fn add(&mut self, texts: &[String]) -> Result<(), String> {
+        if self.domains {
+            return self.add_domains(&patterns_in(texts)?);
+        }
         let listed = Self { elements: self.elements.clone(), ..Self::default() }.content()?;
         let added = Self { elements: texts.to_vec(), ..Self::default() }.content()?;
         cut_out(&mut self.except, &added.0)?;
@@ -149,6 +182,9 @@ impl SetConfig {
     /// # Errors
     /// As [`SetConfig::content`].
     pub fn remove(&mut self, texts: &[String]) -> Result<(), String> {
+        if self.domains {
+            return self.remove_domains(&patterns_in(texts)?);
+        }
         let removed = Self { elements: texts.to_vec(), ..Self::default() }.content()?;
         cut_out(&mut self.elements, &removed.0)?;
         let left = self.content()?;
@@ -158,6 +194,42 @@ impl SetConfig {
         self.except.extend(in_file.map(|element| element.to_string()));
         Ok(())
     }
+}
+
+impl SetConfig {
+    fn add_domains(&mut self, added: &BTreeSet<String>) -> Result<(), String> {
+        cut_domains(&mut self.except, added)?;
+        let listed = patterns_in(&self.elements)?;
+        self.elements.extend(added.difference(&listed).map(|it| written(it)));
+        let excepted =
+            Self { domains: true, elements: self.except.clone(), ..Self::default() }.content()?;
+        let overruled = added.iter().find(|it| excepted.0.domains.has(it)).map(|it| written(it));
+        overruled.map_or(Ok(()), |it| Err(format!("a wildcard in `except` has {it}: remove that")))
+    }
+
+    fn remove_domains(&mut self, removed: &BTreeSet<String>) -> Result<(), String> {
+        cut_domains(&mut self.elements, removed)?;
+        let left = self.content()?.0.domains;
+        self.except.extend(removed.iter().filter(|it| left.has(it)).map(|it| written(it)));
+        Ok(())
+    }
+}
+
+fn patterns_in(texts: &[String]) -> Result<BTreeSet<String>, String> {
+    let words = texts.iter().flat_map(|text| text.lines()).flat_map(domains_in);
+    Ok(words.map(patterns_of).collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
+}
+
+fn cut_domains(list: &mut Vec<String>, cut: &BTreeSet<String>) -> Result<(), String> {
+    let mut kept = Vec::new();
+    for text in list.chunks(1) {
+        match patterns_in(text)? {
+            own if own.is_disjoint(cut) => kept.extend_from_slice(text),
+            own => kept.extend(own.difference(cut).map(|it| written(it))),
+        }
+    }
+    *list = kept;
+    Ok(())
 }
 
 /// Takes a set out of a list. Entries that have no part of it keep their text.

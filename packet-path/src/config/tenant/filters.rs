@@ -67,6 +67,9 @@ impl TenantFile {
             ),
             other => TenantError::at(KEY, other),
         })?;
+        require(list.all().iter().all(|rule| rule.domains.is_none()), KEY, || {
+            "has a rule with `domain`: move it to the firewall, which follows connections".into()
+        })?;
         let logged = list.all().iter().position(|rule| rule.logs);
         require(logged.is_none(), KEY, || {
             "has a rule with `log`: remove that word. `nearstate watch` shows denied packets".into()

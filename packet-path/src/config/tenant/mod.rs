@@ -272,7 +272,8 @@ impl TenantFile {
     pub fn grant(&self) -> Grant {
         let in_use = || self.chain.function_names().into_iter().map(str::to_owned).collect();
         let functions: Vec<String> = self.functions.clone().unwrap_or_else(in_use);
-        let has_streams = functions.iter().any(|it| ["ips", "reassembly"].contains(&it.as_str()));
+        let has_streams = self.chain.may_read_domains()
+            || functions.iter().any(|it| ["ips", "reassembly"].contains(&it.as_str()));
         Grant {
             addresses: self.addresses.clone().unwrap_or_else(|| addresses_in(&self.chain)),
             stream_bytes: self.quota.stream_bytes.unwrap_or(u64::from(has_streams) * STREAM_BYTES),

@@ -11,7 +11,8 @@
 //! called     1: opened from outside to the inside host's own address, past every NAT
 //! before     after a reset: the state before it; release 0.2.0 writes 0
 //! stray      after a reset: 1 if all resets so far had wrong sequence numbers
-//! mark       1 if the flow needs no more reassembly or inspection
+//! mark       1 if the flow needs no more reassembly or inspection; 3 if a rule has passed it;
+//!            4 and 12 say the same for its domain
 //! windows    zero, unless the window checks follow the connection; or its tag in 8 bytes
 //! ```
 
@@ -19,7 +20,7 @@ use super::tcp_state::TcpState;
 use crate::functions::connection_tag::{Sender, TagPhase};
 use crate::nf::timeouts::Timeouts;
 use crate::nf::{Packet, state_key};
-use nearstate_placement::Side;
+use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Fill, Key, Value, Write};
 
 /// The state number of flows without TCP.
@@ -92,6 +93,13 @@ impl Flow {
         };
         let by_own_address = called == 1;
         Some(Self { state, opened_by_high, opened_from, by_own_address, rule_epoch: value.0[1] })
+    }
+
+    /// Returns the flow of a key as its first packet had it.
+    pub(super) fn opening(&self, key: &Key) -> FlowTuple {
+        let (low, high) = key.ends();
+        let (source, destination) = if self.opened_by_high { (high, low) } else { (low, high) };
+        FlowTuple { protocol: key.protocol(), source, destination }
     }
 
     /// Whether this packet comes from the end that opened the flow.

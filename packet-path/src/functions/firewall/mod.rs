@@ -21,6 +21,7 @@
 //! A firewall that is added to a running cluster can adopt open flows: it then creates state in the
 //! middle of a connection, if the packet comes from inside or another function has translated it.
 
+pub(crate) mod domains;
 mod entry;
 pub(crate) mod guards;
 mod icmp_answers;
@@ -409,11 +410,11 @@ fn judge(
 #[must_use]
 pub fn refusal_of_open_flow(rules: &RuleSet, key: &Key, value: &Value) -> Option<DropReason> {
     let flow = Flow::decode(value)?;
-    let (low, high) = key.ends();
-    let (source, destination) = if flow.opened_by_high { (high, low) } else { (low, high) };
-    let tuple = FlowTuple { protocol: key.protocol(), source, destination };
+    let tuple = flow.opening(key);
     let found = rules.first_match(flow.opened_from, &tuple);
-    judge(rules, found, flow.opened_from, &tuple, || source.ipv4().is_none() && is_ipsec(&tuple))
+    judge(rules, found, flow.opened_from, &tuple, || {
+        tuple.source.ipv4().is_none() && is_ipsec(&tuple)
+    })
 }
 
 /// Whether this is ESP, AH, HIP or the key exchange of IPsec. Between IPv6 hosts, a firewall lets

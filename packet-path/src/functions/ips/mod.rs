@@ -9,6 +9,7 @@ pub mod settings;
 #[cfg(test)]
 mod tests;
 mod thresholds;
+mod xbits;
 
 use super::reassembly::{
     Interest, Reading, Reassembler, Ruling, STATE_BYTES_MAX, STREAMS, StoredState, StreamReader,
@@ -16,21 +17,28 @@ use super::reassembly::{
 use crate::extension::{
     Call, Counter, Definition, Halt, Loss, Phase, Reason, SettingsError, Setup, Term,
 };
+use crate::packet::headers::tcp::flags::{FIN, SYN};
 use arrayvec::ArrayVec;
 use nearstate_inspect::{
-    Action, Alert, Direction, Engine, FlowState, LIMIT_NAMES, Match, Packet, Scratch, ThresholdKind,
+    Action, Alert, Application, Direction, Engine, FlowState, LIMIT_NAMES, Match, Notes, Packet,
+    Scratch, ThresholdKind,
 };
 use nearstate_store::splitmix::mix;
 use recent::{Progress, Recent};
-use settings::{Encrypted, Mode};
+use settings::{DepthEnds, Encrypted, Mode};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Most alerts of one frame. Its drop never depends on them.
 const FINDINGS_MAX: usize = 64;
 /// Most thresholds that one frame counts in the store. Further alerts are written without theirs.
 const THRESHOLDS_MAX: usize = 8;
 /// The names of these limits among those of the engine.
-const OWN_LIMITS: [&str; 2] = ["frame_alerts", "frame_thresholds"];
+const OWN_LIMITS: [&str; 3] = ["frame_alerts", "frame_thresholds", "frame_xbits"];
+/// From this level on, all nodes judge the repeat of a segment that is stored but was dropped.
+const REREADING_LEVEL: u32 = 3;
+/// A connection is blocked when a segment and its repeats have been dropped so often.
+const DROPS_MAX: u8 = 6;
 
 const LIMITED: Term =
     Term::new("limits-reached", "Packets that met a limit of the inspection, by limit.");
@@ -45,7 +53,7 @@ pub(super) static IPS: Definition = Definition::new(
 )
 .in_phase(Phase::Inspection)
 .files(settings::FILE_KEYS)
-.states(&[thresholds::THRESHOLD])
+.states(&[thresholds::THRESHOLD, xbits::XBIT])
 .counters(&[LIMITED, WITHHELD])
 .reasons(&[SIGNATURE])
 .losses(&[
@@ -56,11 +64,17 @@ pub(super) static IPS: Definition = Definition::new(
 fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
     let (settings, engine) = settings::load(setup)?;
     let names = OWN_LIMITS.into_iter().chain(LIMIT_NAMES.iter().copied());
+    setup.note_skipped_verdicts(
+        engine.skipped_verdicts() * usize::from(settings.mode == Mode::Inline),
+    );
     let inspector = Inspector {
         engine,
         mode: settings.mode,
-        depth_bytes: settings.depth_bytes,
+        level: setup.built().level(),
+        depth_bytes: Some(settings.depth_bytes).filter(|it| *it > 0).unwrap_or(u64::MAX),
+        depth_ends: settings.depth_ends,
         encrypted: settings.encrypted,
+        log: settings.log,
         signature: setup.reason(&SIGNATURE),
         withheld: setup.counter(&WITHHELD, ""),
         limits: names.map(|name| (name, setup.counter(&LIMITED, name))).collect(),
@@ -72,8 +86,11 @@ fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
 struct Inspector {
     engine: Arc<Engine>,
     mode: Mode,
+    level: Arc<AtomicU32>,
     depth_bytes: u64,
+    depth_ends: DepthEnds,
     encrypted: Encrypted,
+    log: Vec<Application>,
     signature: Reason,
     withheld: Counter,
     limits: Vec<(&'static str, Counter)>,
@@ -100,6 +117,33 @@ struct Memory {
     recent: Recent,
 }
 
+impl Memory {
+    fn forget_findings(&mut self) {
+        self.findings.clear();
+        (self.ruling, self.limits) = (Ruling::Pass, 0);
+    }
+
+    /// Follows a frame in which a rule has dropped a single segment. `before` is the ruling of the
+    /// frame's earlier segments.
+    fn follow_drop(&mut self, state: &mut FlowState, sighting: Sighting<'_>, before: Ruling) {
+        let Sighting { packet, is_of_stream, .. } = sighting;
+        let flags = packet.header.tcp_flags;
+        if is_of_stream && state.is_passed() && flags & SYN == 0 {
+            // The repeat would pass, so the frame need not wait for it.
+            self.findings.retain(|finding| finding.ruling != Ruling::Drop);
+            self.ruling = Ruling::Pass;
+        } else if is_of_stream {
+            state.set_drops(1);
+        } else if state.drops() > 0
+            && before == Ruling::Pass
+            && (flags & FIN != 0 || !packet.payload.is_empty())
+        {
+            state.set_drops(state.drops().saturating_add(1));
+            self.ruling = if state.drops() < DROPS_MAX { Ruling::Drop } else { Ruling::Block };
+        }
+    }
+}
+
 const _: () = assert!(FlowState::BYTES_MAX <= STATE_BYTES_MAX);
 
 impl StoredState for FlowState {
@@ -122,14 +166,15 @@ impl Inspector {
             _ if self.mode == Mode::AlertOnly => Ruling::Pass,
             (Action::Drop, false) => Ruling::Drop,
             (Action::Drop, true) => Ruling::Block,
-            (Action::Reject, false) => Ruling::Reject,
-            (Action::Reject, true) => Ruling::BlockAndReject,
+            (Action::Reject, false) if !is_of_stream => Ruling::Reject,
+            (Action::Reject, _) => Ruling::BlockAndReject,
             _ => Ruling::Pass,
         };
         let rule = u64::from(found.rule.gid) << 32 | u64::from(found.rule.sid);
         let id = mix(mix(mix(flow_id << 1 | packet.direction as u64) ^ rule) ^ found.offset);
         let mut alert = Alert::new(id, flow_id, found.rule.clone(), packet);
         alert.application = state.application();
+        alert.logged = found.logged;
         alert.is_blocked = ruling != Ruling::Pass;
         alert.detail.clone_from(&found.detail);
         Finding { alert, is_silent: found.is_silent, is_countable: !is_of_stream, ruling }
@@ -187,8 +232,11 @@ impl StreamReader for Inspector {
     type Memory = Memory;
 
     fn memory(&self) -> Memory {
+        let mut scratch = self.engine.scratch();
+        scratch.xbits().are_stored = true;
+        scratch.set_logged(&self.log);
         Memory {
-            scratch: self.engine.scratch(),
+            scratch,
             findings: Vec::with_capacity(FINDINGS_MAX),
             ruling: Ruling::Pass,
             limits: 0,
@@ -197,8 +245,8 @@ impl StreamReader for Inspector {
     }
 
     fn begin(&self, memory: &mut Memory) {
-        memory.findings.clear();
-        (memory.ruling, memory.limits) = (Ruling::Pass, 0);
+        memory.forget_findings();
+        memory.scratch.xbits().uses.clear();
     }
 
     fn read(&self, memory: &mut Memory, state: &mut FlowState, reading: Reading<'_>) -> bool {
@@ -209,7 +257,8 @@ impl StreamReader for Inspector {
             let at = self.limits.iter().position(|(known, _)| *known == name);
             memory.limits |= at.map_or(0, |at| 1 << at);
         }
-        for found in memory.scratch.matches() {
+        let before = memory.ruling;
+        for found in memory.scratch.matches().iter().chain(memory.scratch.logged()) {
             let finding = self.finding(found, state, &sighting);
             let is_filtered =
                 found.rule.threshold.is_some_and(|it| it.kind == ThresholdKind::DetectionFilter);
@@ -220,7 +269,21 @@ impl StreamReader for Inspector {
             memory.limits |= u64::from(is_full);
             memory.findings.extend((!is_full).then_some(finding));
         }
-        !memory.findings.is_empty() || memory.limits != 0
+        if memory.ruling == Ruling::Drop && self.keeps_dropped() {
+            memory.follow_drop(state, sighting, before);
+        }
+        let xbits = memory.scratch.xbits();
+        memory.limits |= u64::from(core::mem::take(&mut xbits.has_overflowed)) << 2;
+        !memory.findings.is_empty() || memory.limits != 0 || !xbits.uses.is_empty()
+    }
+
+    fn fetch(&self, memory: &mut Memory, call: &mut Call<'_>, attempt: u32) -> Result<bool, Halt> {
+        let has_news = xbits::read(call, memory.scratch.xbits(), &mut memory.recent, attempt)?;
+        if has_news {
+            memory.forget_findings();
+            memory.scratch.xbits().uses.iter_mut().for_each(|bit| bit.change = None);
+        }
+        Ok(has_news)
     }
 
     fn settle(
@@ -229,7 +292,7 @@ impl StreamReader for Inspector {
         call: &mut Call<'_>,
         attempt: u32,
     ) -> Result<Ruling, Halt> {
-        let Memory { findings, ruling, limits, recent, .. } = memory;
+        let Memory { findings, ruling, limits, recent, scratch } = memory;
         let mut thresholds = 0;
         let mut withheld = 0;
         let mut must_wait = false;
@@ -245,13 +308,14 @@ impl StreamReader for Inspector {
                 Progress::Offered(ticket) => {
                     must_wait |= call.alerts().is_some_and(|outbox| !outbox.is_written(ticket));
                 }
-                Progress::Unknown | Progress::Due => must_wait |= !finding.is_silent,
+                _ => must_wait |= !finding.is_silent,
             }
             *ruling = finding.ruling.max(*ruling);
         }
         if must_wait {
             return Err(call.wait());
         }
+        xbits::write(call, scratch.xbits(), recent, attempt)?;
         *limits |= u64::from(thresholds > THRESHOLDS_MAX) << 1;
         let reached = self.limits.iter().enumerate().filter(|(at, _)| *limits >> at & 1 == 1);
         reached.for_each(|(_, (_, counter))| count(call, *counter, 1));
@@ -270,7 +334,8 @@ impl StreamReader for Inspector {
     }
 
     fn interest(&self, state: &FlowState, ordered: [u64; 2]) -> Interest {
-        let is_deep = |bytes: &u64| self.depth_bytes > 0 && *bytes >= self.depth_bytes;
+        let is_deep =
+            |bytes: &u64| self.depth_ends == DepthEnds::Flow && *bytes >= self.depth_bytes;
         if state.is_passed() {
             Interest::Nothing
         } else if state.is_encrypted() && self.encrypted == Encrypted::Skip {
@@ -280,6 +345,27 @@ impl StreamReader for Inspector {
         } else {
             Interest::More
         }
+    }
+
+    fn depth_bytes(&self, _: &FlowState, _: Direction) -> u64 {
+        if self.depth_ends == DepthEnds::Flow { u64::MAX } else { self.depth_bytes }
+    }
+
+    fn notes<'m>(&self, memory: &'m mut Memory) -> Option<&'m mut Notes> {
+        Some(memory.scratch.notes())
+    }
+
+    fn keeps_dropped(&self) -> bool {
+        !self.is_passive() && self.level.load(Ordering::Relaxed) >= REREADING_LEVEL
+    }
+
+    fn rereads(&self, state: &FlowState) -> bool {
+        state.drops() > 0
+    }
+
+    fn blocking_rule(&self, memory: &Memory) -> u32 {
+        let first = memory.findings.iter().rev().max_by_key(|finding| finding.ruling);
+        first.map_or(0, |finding| finding.alert.rule.sid)
     }
 
     fn is_passive(&self) -> bool {

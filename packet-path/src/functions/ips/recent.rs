@@ -1,4 +1,4 @@
-//! How far a pipe has got with its recent alerts, so that further passes of a packet repeat none.
+//! How far a pipe has got with recent alerts and xbits, so that further passes repeat none.
 
 use crate::outbox::Ticket;
 
@@ -14,6 +14,10 @@ pub(super) enum Progress {
     /// It is to be written, but the writer has had no room.
     Due,
     Offered(Ticket),
+    /// The packet has found an xbit so.
+    Read(bool),
+    /// It has requested a new lifetime for one.
+    Renewed,
 }
 
 /// Each set has its newest name first.

@@ -10,7 +10,7 @@ use crate::config::chain::ChainConfig;
 use crate::config::files::{FileContent, SettingsFile};
 use crate::extension::{SettingsError, Setup};
 use engines::{Built, ENGINES};
-use nearstate_inspect::{Engine, RuleFile, RuleSet, Variables};
+use nearstate_inspect::{Application, Engine, RuleFile, RuleSet, SideFiles, Variables};
 use serde::{Deserialize, Deserializer, de};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,10 @@ use toml::Value;
 
 const RULES_FILE: &str = "rules_file";
 /// The keys of the table that name files.
-pub(super) const FILE_KEYS: &[&str] = &[RULES_FILE];
+pub(super) const FILE_KEYS: &[&str] =
+    &[RULES_FILE, "dataset_files", "threshold_file", "classification_file"];
+const KEYS_OF_LEVEL_3: [&str; 5] =
+    ["`dataset_files`", "`threshold_file`", "`classification_file`", "`depth_ends`", "`log`"];
 /// The key of the rules in the table itself. Messages use it as their file's name.
 const RULES: &str = "rules";
 
@@ -29,12 +32,21 @@ pub(super) struct IpsSettings {
     rules: Vec<String>,
     #[serde(deserialize_with = "one_or_more")]
     rules_file: Vec<SettingsFile>,
+    #[serde(deserialize_with = "one_or_more")]
+    dataset_files: Vec<SettingsFile>,
+    #[serde(deserialize_with = "one_or_more")]
+    threshold_file: Vec<SettingsFile>,
+    #[serde(deserialize_with = "one_or_more")]
+    classification_file: Vec<SettingsFile>,
     variables: BTreeMap<String, Value>,
     pub(super) mode: Mode,
     unsupported: Unsupported,
     /// Bytes of each direction that are inspected. 0 means all.
     pub(super) depth_bytes: u64,
+    pub(super) depth_ends: DepthEnds,
     pub(super) encrypted: Encrypted,
+    #[serde(deserialize_with = "logged")]
+    pub(super) log: Vec<Application>,
 }
 
 impl Default for IpsSettings {
@@ -42,11 +54,16 @@ impl Default for IpsSettings {
         Self {
             rules: Vec::new(),
             rules_file: Vec::new(),
+            dataset_files: Vec::new(),
+            threshold_file: Vec::new(),
+            classification_file: Vec::new(),
             variables: BTreeMap::new(),
             mode: Mode::Inline,
             unsupported: Unsupported::Skip,
             depth_bytes: 1 << 20,
+            depth_ends: DepthEnds::Direction,
             encrypted: Encrypted::Skip,
+            log: Vec::new(),
         }
     }
 }
@@ -58,6 +75,14 @@ pub(super) enum Mode {
     Inline,
     /// Rules that would drop a packet only raise their alert.
     AlertOnly,
+}
+
+/// What is no longer reassembled once a direction has reached the depth.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum DepthEnds {
+    Direction,
+    Flow,
 }
 
 /// What follows from a rule that cannot be loaded.
@@ -74,6 +99,17 @@ enum Unsupported {
 pub(super) enum Encrypted {
     Skip,
     Inspect,
+}
+
+fn logged<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Application>, D::Error> {
+    let named = |name: String| match &*name.to_ascii_lowercase() {
+        "tls" => Ok(Application::Tls),
+        "quic" => Ok(Application::Quic),
+        "http" => Ok(Application::Http),
+        "dns" => Ok(Application::Dns),
+        _ => Err(de::Error::unknown_variant(&name, &["tls", "quic", "http", "dns"])),
+    };
+    Vec::deserialize(from)?.into_iter().map(named).collect()
 }
 
 fn one_or_more<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<SettingsFile>, D::Error> {
@@ -104,6 +140,22 @@ pub fn is_listed(chain: &ChainConfig) -> bool {
     chain.extensions.names().any(|name| name == IPS.name)
 }
 
+/// Returns the first key that nodes below level 3 cannot read.
+pub fn needs_level_3(chain: &ChainConfig) -> Option<&'static str> {
+    let table = chain.extensions.table(IPS.name)?;
+    KEYS_OF_LEVEL_3.into_iter().find(|key| table.contains_key(key.trim_matches('`')))
+}
+
+/// Files with their names.
+type Sources<'a> = Vec<(&'a str, &'a FileContent)>;
+
+fn sources_of<'a>(
+    files: &'a [SettingsFile],
+    chain: &'a ChainConfig,
+) -> Result<Sources<'a>, String> {
+    files.iter().map(|file| Ok((file.path(), chain.content_of(file)?))).collect()
+}
+
 impl IpsSettings {
     fn engine(&self, chain: &ChainConfig) -> Result<Arc<Engine>, SettingsError> {
         let key = if self.rules_file.is_empty() { RULES } else { RULES_FILE };
@@ -111,16 +163,23 @@ impl IpsSettings {
         let variables = self.variables()?;
         let listed = FileContent::new(&self.rules.join("\n"));
         let mut sources = Vec::from_iter((!self.rules.is_empty()).then_some((RULES, &listed)));
-        for file in &self.rules_file {
-            sources.push((file.path(), chain.content_of(file).map_err(wrong)?));
-        }
+        let read = |files| sources_of(files, chain).map_err(wrong);
+        sources.extend(read(&self.rules_file)?);
+        let beside = [
+            read(&self.dataset_files)?,
+            read(&self.threshold_file)?,
+            read(&self.classification_file)?,
+        ];
         // A steerer has no rules, and must neither build an engine nor displace one.
         if chain.has_empty_files() || sources.is_empty() {
-            return build(&[], &variables).map_err(wrong);
+            return build(&[], &Default::default(), &variables).map_err(wrong);
         }
-        let digests: Vec<_> = sources.iter().map(|(name, text)| (name, text.digest())).collect();
+        let lists = beside.iter().chain([&sources]);
+        let digests = Vec::from_iter(
+            lists.map(|all| Vec::from_iter(all.iter().map(|(name, text)| (name, text.digest())))),
+        );
         let digest = FileContent::new(&format!("{digests:?} {:?}", self.variables)).digest();
-        let engine = ENGINES.get(digest, || build(&sources, &variables)).map_err(wrong)?;
+        let engine = ENGINES.get(digest, || build(&sources, &beside, &variables)).map_err(wrong)?;
         match engine.skipped().first() {
             Some(first) if self.unsupported == Unsupported::Refuse => Err(wrong(format!(
                 "{first}; correct or remove the rule, or set `unsupported = \"skip\"`"
@@ -153,10 +212,18 @@ fn group(value: &Value) -> Option<String> {
     }
 }
 
-fn build(sources: &[(&str, &FileContent)], variables: &Variables) -> Built {
+fn build(
+    sources: &[(&str, &FileContent)],
+    beside: &[Sources<'_>; 3],
+    variables: &Variables,
+) -> Built {
     let texts: Vec<_> = sources.iter().map(|(_, it)| foreign_bytes::spelled(it.text())).collect();
     let files = sources.iter().zip(&texts).map(|((name, _), text)| RuleFile { name, text });
-    let rules = RuleSet::parse(&files.collect::<Vec<_>>(), variables);
+    let [datasets, thresholds, classes] = &beside
+        .each_ref()
+        .map(|all| Vec::from_iter(all.iter().map(|(name, it)| RuleFile { name, text: it.text() })));
+    let beside = SideFiles { datasets, thresholds, classes };
+    let rules = RuleSet::parse_with(&files.collect::<Vec<_>>(), beside, variables);
     let rules = rules.map_err(|error| error.to_string())?;
     for (name, content) in sources {
         let skipped = || rules.skipped().iter().filter(|rule| rule.file == *name);

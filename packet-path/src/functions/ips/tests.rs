@@ -3,6 +3,7 @@
 use crate::extension::{Fate, TestCluster};
 use crate::functions::reassembly::STREAMS;
 use crate::functions::reassembly::tests::{CLIENT, PASSES, SERVER, SIDES, Talk, name};
+use crate::nf::state_key::KeyKind;
 use crate::nf::test_store::end;
 use crate::packet::headers::tcp::flags::{ACK, RST, SYN};
 use crate::packet::{PacketBuilder, cutter};
@@ -142,7 +143,11 @@ fn a_released_flow_returns_to_the_fast_path_until_its_ports_are_used_again() {
     for (functions, tables) in
         [("'ips'", ""), ("'ips', 'nat'", NAT), ("'firewall', 'nat', 'ips'", NAT)]
     {
-        let mut talk = start(functions, &format!("{tables}\nips.depth_bytes = 100"), &[DROP, pass]);
+        let mut talk = start(
+            functions,
+            &format!("{tables}\nips.depth_bytes = 100\nips.depth_ends = 'flow'"),
+            &[DROP, pass],
+        );
         talk.connect();
         assert_eq!(talk.data(SERVER, 0, [b'-'; 100]), PASSES);
         assert!(!talk.is_cached(), "the client may still get other bytes");
@@ -286,4 +291,41 @@ fn a_rule_for_fragments_matches_once_for_each_datagram() {
         assert_eq!(name(&talk.fate(CLIENT, frame)), PASSES);
     }
     assert_eq!(sids(&mut talk), [1]);
+}
+
+#[test]
+fn a_blocked_connection_frees_its_entries_as_after_a_reset() {
+    let deferring = format!("{NAT}\nfirewall.check_handshake = false");
+    for (tables, from) in [(NAT, CLIENT), (NAT, SERVER), (&deferring, CLIENT), (&deferring, SERVER)]
+    {
+        let mut talk = start("'firewall', 'nat', 'ips'", tables, &[DROP]);
+        talk.connect();
+        assert_eq!(talk.data(from, 0, TEXT), "signature");
+        for _ in 0..3 {
+            talk.cluster.advance_ms(200_000);
+            assert_eq!(talk.data(CLIENT, 99, "more"), "flow-blocked");
+        }
+        talk.cluster.advance_ms(330_000);
+        let kinds = [KeyKind::Firewall as u8, KeyKind::NatIn as u8, STREAMS.kind];
+        assert_eq!(kinds.map(|kind| talk.cluster.entries(kind).len()), [0; 3], "{tables} {from}");
+    }
+}
+
+#[test]
+fn only_a_passed_connection_takes_its_icmp_errors_along() {
+    let rules = [
+        "pass tcp any any -> any any (content:\"ok\"; sid:1;)",
+        "drop icmp any any -> any any (sid:2;)",
+    ];
+    for functions in ["'ips'", "'firewall', 'ips'"] {
+        let mut talk = start(functions, "ips.depth_bytes = 2\nips.depth_ends = 'flow'", &rules);
+        for (text, fate) in [("ok", PASSES), ("no", "signature")] {
+            talk.connect();
+            assert_eq!(talk.data(CLIENT, 0, text), PASSES);
+            talk.acknowledge(SERVER, 2);
+            let quoted = talk.at(CLIENT, 2).build();
+            let error = PacketBuilder::icmp_error(end("192.0.2.1:0"), (3, 4), &quoted);
+            assert_eq!(talk.send(SERVER, &error), fate, "{functions}");
+        }
+    }
 }

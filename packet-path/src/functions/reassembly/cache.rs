@@ -7,7 +7,7 @@
 //! **Invariant:** A function reads no byte that the store has not taken, except those of the
 //! packets in its own transaction. Test: `nodes_that_race_agree_on_the_first_copy`.
 
-use super::connection::{Head, RECORD_AT, place};
+use super::connection::{Head, NotesAt, RECORD_AT, place};
 use super::pages::{CopyId, PAGE_BYTES, Pages};
 use core::ops::Range;
 use nearstate_inspect::{Direction, STREAM_READ_BYTES_MAX, Stream};
@@ -208,6 +208,21 @@ impl View<'_> {
         let into = &mut self.cache.staging[..length.into()];
         let copied = self.cache.pages.copy(copy, Line::record_at(is_record_second), into);
         copied.map(|()| &*into).map_err(|_| RECORD_AT..RECORD_AT + u64::from(length))
+    }
+
+    pub(super) fn notes(&mut self, at: NotesAt) -> Option<&[u8]> {
+        let copy = self.line().copy;
+        let into = &mut self.cache.staging[..at.length.into()];
+        self.cache.pages.copy(copy, at.range().start, into).ok().map(|()| &*into)
+    }
+
+    /// Writes the next version of the notes, and returns its place.
+    pub(super) fn replace_notes(&mut self, old: NotesAt, bytes: &[u8]) -> NotesAt {
+        let offset = mix(self.cache.tick() ^ mix(old.offset)) >> 19 << 16;
+        let new = NotesAt { offset, length: bytes.len() as u16 };
+        let copy = self.line().copy;
+        self.cache.pages.write(copy, new.range().start, bytes);
+        if bytes.is_empty() { NotesAt::default() } else { new }
     }
 
     pub(super) fn write(&mut self, direction: Direction, offset: u64, bytes: &[u8]) {

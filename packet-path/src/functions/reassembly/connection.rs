@@ -6,23 +6,27 @@
 //!         word 2  the flow's id in alerts
 //!         3, 4    for each direction, the first byte that the next segment probably needs
 //!         5, 6    for each direction, the number of ordered bytes
+//!         7       the rule that has blocked the flow
 //!
 //! large   0       the stream to the server
 //! value   2^62    the stream to the client
 //!         2^63    the record: both halves, the end of inspection, and the reader's state
+//!         behind  the reader's notes, at a place that the record names
 //! ```
 
 use super::encoding::{AREA_BYTES, Bytes, Encoded, RECORD_BYTES_MAX, pack, unpack};
 use super::half::{HOLES_MAX, Half};
 use super::reader::{STATE_BYTES_MAX, StoredState};
 use core::ops::Range;
-use nearstate_inspect::Direction;
+use nearstate_inspect::{Direction, Notes};
 use nearstate_placement::FlowTuple;
 use nearstate_store::Value;
 
 /// The place of the record in the large value.
 pub(super) const RECORD_AT: u64 = 2 * AREA_BYTES;
-const _: () = assert!(2 * (30 + 8 * HOLES_MAX) + 17 + STATE_BYTES_MAX <= RECORD_BYTES_MAX);
+/// The area of the notes.
+pub(super) const NOTES: Range<u64> = RECORD_AT + (1 << 20)..RECORD_AT + AREA_BYTES;
+const _: () = assert!(2 * (30 + 8 * HOLES_MAX) + 27 + STATE_BYTES_MAX <= RECORD_BYTES_MAX);
 
 /// Returns the place of a direction's bytes in the large value.
 pub(super) const fn place(direction: Direction, bytes: Range<u64>) -> Range<u64> {
@@ -31,6 +35,24 @@ pub(super) const fn place(direction: Direction, bytes: Range<u64>) -> Range<u64>
 }
 
 pub(super) const BOTH: [Direction; 2] = [Direction::ToServer, Direction::ToClient];
+
+/// Where a flow's notes are. Each version has another place, so no draft spoils a cached one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct NotesAt {
+    pub(super) offset: u64,
+    pub(super) length: u16,
+}
+
+impl NotesAt {
+    pub(super) const fn range(self) -> Range<u64> {
+        NOTES.start + self.offset..NOTES.start + self.offset + self.length as u64
+    }
+
+    fn decode(bytes: &mut Bytes<'_>) -> Option<Self> {
+        let found = Self { offset: bytes.offset()?, length: u16::from_le_bytes(bytes.take()?) };
+        (usize::from(found.length) <= Notes::BYTES_MAX).then_some(found)
+    }
+}
 
 /// What happens to the packets of a flow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,6 +83,11 @@ pub(super) struct Summary {
     pub(super) has_spoken: [bool; 2],
     /// Whether the last segment was a reset, or both ends have sent a FIN.
     pub(super) is_closing: bool,
+    /// Whether the reader has released the flow as allowed, with its ICMP errors.
+    pub(super) is_passed: bool,
+    /// Whether the flow is blocked, and all its entries have the short lifetime.
+    pub(super) is_aborted: bool,
+    pub(super) blocking_rule: u32,
     pub(super) reopening: Option<Reopening>,
     pub(super) flow_id: u64,
 }
@@ -84,36 +111,63 @@ pub(super) struct Head {
 
 impl Head {
     pub(super) fn encode(&self) -> Value {
-        let Summary { phase, is_client_high, has_spoken, is_closing, reopening, flow_id } =
+        let Summary { phase, is_client_high, has_spoken, is_closing, reopening, flow_id, .. } =
             self.summary;
+        let Summary { is_passed, is_aborted, blocking_rule, .. } = self.summary;
         let is_of_server = reopening.is_some_and(|it| it.direction == Direction::ToClient);
         let [client, server] = has_spoken;
-        let flags =
-            pack([is_client_high, client, server, is_closing, reopening.is_some(), is_of_server]);
+        let flags = pack([
+            is_client_high,
+            client,
+            server,
+            is_closing,
+            reopening.is_some(),
+            is_of_server,
+            is_passed,
+            is_aborted,
+        ]);
         let word = phase as u64
             | u64::from(flags) << 8
             | u64::from(self.record_bytes) << 16
             | u64::from(reopening.map_or(0, |it| it.base)) << 32;
         let [a, b] = self.needed_from;
         let [c, d] = self.ordered;
-        Value([self.tag, word, flow_id, a, b, c, d, 0])
+        Value([self.tag, word, flow_id, a, b, c, d, blocking_rule.into()])
     }
 
     pub(super) fn decode(value: &Value) -> Self {
-        let [tag, word, flow_id, a, b, c, d, _] = value.0;
+        let [tag, word, flow_id, a, b, c, d, rule] = value.0;
         let phase = match word as u8 {
             0 => Phase::Followed,
             1 => Phase::Released,
             _ => Phase::Blocked,
         };
-        let [is_client_high, client, server, is_closing, is_reopening, is_of_server] =
-            unpack((word >> 8) as u8);
+        let [
+            is_client_high,
+            client,
+            server,
+            is_closing,
+            is_reopening,
+            is_of_server,
+            is_passed,
+            is_aborted,
+        ] = unpack((word >> 8) as u8);
         let direction = BOTH[usize::from(is_of_server)];
         let reopening = is_reopening.then_some(Reopening { direction, base: (word >> 32) as u32 });
         let has_spoken = [client, server];
         Self {
             tag,
-            summary: Summary { phase, is_client_high, has_spoken, is_closing, reopening, flow_id },
+            summary: Summary {
+                phase,
+                is_client_high,
+                has_spoken,
+                is_closing,
+                is_passed,
+                is_aborted,
+                blocking_rule: rule as u32,
+                reopening,
+                flow_id,
+            },
             record_bytes: ((word >> 16) as u16).min(RECORD_BYTES_MAX as u16),
             needed_from: [a, b].map(|offset| offset % (AREA_BYTES / 2)),
             ordered: [c, d],
@@ -128,6 +182,7 @@ pub(super) struct Record<S> {
     pub(super) halves: [Half; 2],
     /// The flow is released when the receivers have confirmed these offsets.
     pub(super) released_at: Option<[u64; 2]>,
+    pub(super) notes: NotesAt,
     pub(super) state: S,
 }
 
@@ -136,8 +191,12 @@ impl<S: StoredState> Record<S> {
         let mut out = Encoded::default();
         if *self != Self::default() {
             self.halves.iter().for_each(|half| half.encode(&mut out));
-            out.flags([self.released_at.is_some()]);
+            out.flags([self.released_at.is_some(), self.notes.length > 0]);
             self.released_at.iter().flatten().for_each(|offset| out.put(offset.to_le_bytes()));
+            if self.notes.length > 0 {
+                out.put(self.notes.offset.to_le_bytes());
+                out.put(self.notes.length.to_le_bytes());
+            }
             let mut state = [0; STATE_BYTES_MAX];
             let length = self.state.encode(&mut state);
             out.put(&state[..length.min(STATE_BYTES_MAX)]);
@@ -149,9 +208,10 @@ impl<S: StoredState> Record<S> {
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes = &mut Bytes(bytes);
         let halves = [Half::decode(bytes)?, Half::decode(bytes)?];
-        let [is_ending] = bytes.flags()?;
+        let [is_ending, has_notes] = bytes.flags()?;
         let released_at = if is_ending { Some([bytes.offset()?, bytes.offset()?]) } else { None };
-        Some(Self { halves, released_at, state: S::decode(bytes.0).unwrap_or_default() })
+        let notes = if has_notes { NotesAt::decode(bytes)? } else { NotesAt::default() };
+        Some(Self { halves, released_at, notes, state: S::decode(bytes.0).unwrap_or_default() })
     }
 }
 
@@ -175,7 +235,7 @@ impl<S: StoredState> Connection<S> {
     /// Whether the flow has changed in more than acknowledgements that can wait. They can, until
     /// they free `slack_bytes`, or an eighth of that in a direction without bytes under way.
     pub(super) fn must_replace(&self, old: &Self, slack_bytes: u64) -> bool {
-        let Record { halves, released_at, state } = &self.record;
+        let Record { halves, released_at, notes, state } = &self.record;
         // The second FIN repeats the first one's acknowledgement. If both have crossed, the flow
         // may keep its bytes for the short lifetime.
         let awaits_fin = halves.iter().any(|half| half.end.is_none());
@@ -193,6 +253,7 @@ impl<S: StoredState> Connection<S> {
         };
         self.summary != old.summary
             || *released_at != old.record.released_at
+            || *notes != old.record.notes
             || *state != old.record.state
             || BOTH.into_iter().any(has_changed)
     }

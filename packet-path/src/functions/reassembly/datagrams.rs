@@ -14,7 +14,7 @@ use super::reader::{Ruling, STATE_BYTES_MAX, StoredState, StreamReader};
 use super::segment::Segment;
 use super::settings::WhenFull;
 use super::storage::{Change, Found};
-use super::{PipeMemory, Reassembler, firewall_mark};
+use super::{PipeMemory, Reassembler};
 use crate::extension::{Call, Halt};
 use crate::packet::fragment::{Datagram, Fragment, UNIT_BYTES};
 use crate::packet::headers::{ipv4, ipv6};
@@ -155,7 +155,7 @@ impl<R: StreamReader> Reassembler<R> {
     fn is_released(&self, call: &mut Call<'_>) -> Result<bool, Halt> {
         let slot = call.slot();
         let tuple = call.tuple();
-        if self.marks_firewall && firewall_mark::is_set(call, slot, &tuple)? {
+        if self.mark.is_set(call, slot, &tuple)? {
             return Ok(true);
         }
         let key = self.key(call, &tuple);

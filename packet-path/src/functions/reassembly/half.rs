@@ -23,6 +23,8 @@ pub(super) struct Half {
     pub(super) is_ambiguous: bool,
     /// The function has not seen the start, so bytes may have passed before it.
     pub(super) is_midstream: bool,
+    /// The direction is beyond the depth. Its offsets stay, and none of its bytes are stored.
+    pub(super) is_ignored: bool,
     /// The store has no byte before this offset.
     pub(super) kept_from: u64,
     /// The store has all bytes from `kept_from` to this offset.
@@ -97,6 +99,16 @@ impl Half {
         Some(self.kept_from)
     }
 
+    /// Stops following the direction. Its FIN then needs no acknowledgement.
+    pub(super) fn ignore(&mut self, has_fin: bool) {
+        let high = self.high();
+        let end = (has_fin || self.end.is_some()).then_some(high);
+        let acked = high + u64::from(end.is_some());
+        let Self { base, .. } = *self;
+        let ignored = Self { is_ignored: true, is_midstream: true, ..Self::default() };
+        *self = Self { base, kept_from: high, ordered: high, acked, end, ..ignored };
+    }
+
     /// Returns how far the receiver has confirmed bytes that the function has seen in order.
     pub(super) fn settled(&self) -> u64 {
         self.acked.min(self.ordered)
@@ -110,12 +122,20 @@ impl Half {
     /// Whether both differ only in the confirmed and the kept bytes.
     pub(super) fn has_same_bytes(&self, other: &Self) -> bool {
         let facts = |it: &Self| (it.base, it.is_ambiguous, it.is_midstream, it.ordered, it.end);
-        facts(self) == facts(other) && self.early == other.early
+        facts(self) == facts(other)
+            && self.early == other.early
+            && self.is_ignored == other.is_ignored
     }
 
     /// Appends 30 bytes, and 8 for each hole.
     pub(super) fn encode(&self, out: &mut Encoded) {
-        let flags = [self.base.is_some(), self.is_ambiguous, self.is_midstream, self.end.is_some()];
+        let flags = [
+            self.base.is_some(),
+            self.is_ambiguous,
+            self.is_midstream,
+            self.end.is_some(),
+            self.is_ignored,
+        ];
         out.flags(flags);
         out.put(self.base.unwrap_or(0).to_le_bytes());
         out.put(self.ordered.to_le_bytes());
@@ -129,7 +149,7 @@ impl Half {
     }
 
     pub(super) fn decode(bytes: &mut Bytes<'_>) -> Option<Self> {
-        let [has_base, is_ambiguous, is_midstream, has_end] = bytes.flags()?;
+        let [has_base, is_ambiguous, is_midstream, has_end, is_ignored] = bytes.flags()?;
         let base = Some(u32::from_le_bytes(bytes.take()?)).filter(|_| has_base);
         let ordered = bytes.offset()?;
         let acked = bytes.offset()?;
@@ -137,8 +157,17 @@ impl Half {
         let kept_from = near(bytes.take()?).filter(|from| *from <= ordered)?;
         let end = Some(near(bytes.take()?)?).filter(|_| has_end);
         let early = ArrayVec::new();
-        let mut half =
-            Self { base, is_ambiguous, is_midstream, kept_from, ordered, acked, end, early };
+        let mut half = Self {
+            base,
+            is_ambiguous,
+            is_midstream,
+            is_ignored,
+            kept_from,
+            ordered,
+            acked,
+            end,
+            early,
+        };
         let [holes] = bytes.take()?;
         for _ in 0..holes {
             let run = near(bytes.take()?)?..near(bytes.take()?)?;

@@ -66,6 +66,18 @@ impl<S: StoredState> Connection<S> {
         Self { summary, ..Self::default() }
     }
 
+    /// Whether a packet follows the handshake. As in Suricata, its bare third segment does not.
+    pub(super) fn is_established_at(&self, segment: &Segment<'_>) -> bool {
+        let Summary { has_spoken: [client, server], .. } = self.summary;
+        if !segment.is_tcp() {
+            return client && server;
+        }
+        let halves = &self.record.halves;
+        let is_open =
+            halves.iter().all(|it| it.base.is_some()) && (client || !segment.payload.is_empty());
+        !segment.has(SYN) && (is_open || halves.iter().any(|it| it.is_midstream))
+    }
+
     /// Takes the flags and numbers of a TCP segment. A passive function believes every SYN.
     pub(super) fn shake_hands(&mut self, segment: &Segment<'_>, is_passive: bool) -> Standing {
         let direction = self.summary.direction_of(&segment.tuple);

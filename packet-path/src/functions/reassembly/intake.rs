@@ -129,7 +129,7 @@ impl<R: StreamReader> Intake<'_, R> {
     pub(super) fn take_ack(&self, flow: &mut Connection<R::State>, segment: &Segment<'_>) {
         let direction = opposite(flow.summary.direction_of(&segment.tuple));
         let half = &mut flow.record.halves[direction as usize];
-        if segment.has(ACK) && !segment.has(RST) && !half.is_ambiguous {
+        if segment.has(ACK) && !segment.has(RST) && !half.is_ambiguous && !half.is_ignored {
             self.acknowledge(half, segment.header.tcp_ack);
         }
     }
@@ -200,10 +200,9 @@ impl<R: StreamReader> Intake<'_, R> {
         segment: &Segment<'_>,
     ) -> Result<(), Stop> {
         let direction = flow.summary.direction_of(&segment.tuple);
-        flow.summary.has_spoken[direction as usize] |= !segment.has(RST) && !segment.is_bare_syn();
         self.take_ack(flow, segment);
         let own = flow.half(direction);
-        let start = own.offset_of(segment.first_number());
+        let start = own.offset_of(segment.first_number()).filter(|_| !own.is_ignored);
         if segment.has(RST) {
             let next = own.high() as i64;
             flow.summary.is_closing |= start.is_none_or(|at| (next..=next + 1).contains(&at));
@@ -214,6 +213,10 @@ impl<R: StreamReader> Intake<'_, R> {
         match start.filter(|_| segment.has(FIN) || !segment.payload.is_empty()) {
             Some(start) => self.take_data(flow, segment, start)?,
             None => self.show(flow, segment, None),
+        }
+        flow.summary.has_spoken[direction as usize] |= !segment.is_bare_syn();
+        if flow.half(direction).is_ignored && segment.has(FIN) {
+            flow.record.halves[direction as usize].ignore(true);
         }
         flow.summary.is_closing = flow.record.halves.iter().all(|half| half.end.is_some());
         Ok(())
@@ -268,16 +271,20 @@ impl<R: StreamReader> Intake<'_, R> {
             return Ok(());
         }
         let conflict = data.difference(half, &mut self.view)?;
+        let rereads = self.reader.rereads(&flow.record.state);
         match conflict {
             None => {}
             Some(_) if self.reader.is_passive() => self.events.has_conflict = true,
             // Some hosts send any byte as a keep-alive, and end the connection without an answer.
-            Some(first) if segment.payload.len() == 1 => return Err(Stop::Repair(first)),
+            Some(first) if segment.payload.len() == 1 && !rereads => {
+                return Err(Stop::Repair(first));
+            }
             Some(_) => return Err(Stop::Fault(Fault::Conflict)),
         }
         match self.place(flow, data, segment.has(FIN))? {
             Some(arrival) => self.show(flow, segment, Some(&arrival)),
             None if conflict.is_some() || start < 0 => self.show_apart(flow, segment),
+            None if rereads => self.show(flow, segment, None),
             None => {}
         }
         Ok(())
@@ -353,19 +360,21 @@ impl<R: StreamReader> Intake<'_, R> {
         arrival: Option<&Arrival>,
     ) {
         let direction = flow.summary.direction_of(&segment.tuple);
-        let halves = &flow.record.halves;
-        let is_established = match segment.is_tcp() {
-            true if segment.has(SYN) => false,
-            true => {
-                halves.iter().all(|it| it.base.is_some()) || halves.iter().any(|it| it.is_midstream)
-            }
-            false => flow.summary.has_spoken == [true; 2],
-        };
-        let packet = &segment.packet(direction, is_established);
-        let mut stream = self.view.stream(direction);
-        let stream = arrival.map(|arrival| (arrival, &mut stream as _));
+        let packet = &segment.packet(direction, flow.is_established_at(segment));
+        let at = flow.record.notes;
+        if at.length > 0
+            && let Some((notes, bytes)) = self.reader.notes(self.memory).zip(self.view.notes(at))
+        {
+            notes.load(bytes);
+        }
+        let mut bytes = self.view.stream(direction);
+        let stream = arrival.map(|arrival| (arrival, &mut bytes as _));
         let reading = Reading { packet, stream, flow_id: flow.summary.flow_id };
         self.events.has_findings |= self.reader.read(self.memory, &mut flow.record.state, reading);
+        drop(bytes);
+        if let Some(new) = self.reader.notes(self.memory).and_then(|notes| notes.changed()) {
+            flow.record.notes = self.view.replace_notes(at, new);
+        }
     }
 
     /// Frees the bytes that no longer matter.
@@ -386,6 +395,13 @@ impl<R: StreamReader> Intake<'_, R> {
     fn review(&self, flow: &mut Connection<R::State>) {
         self.trim(flow);
         let record = &mut flow.record;
+        for (half, direction) in record.halves.iter_mut().zip(BOTH) {
+            if half.base.is_some()
+                && half.settled() >= self.reader.depth_bytes(&record.state, direction)
+            {
+                half.ignore(false);
+            }
+        }
         let ordered = record.halves.each_ref().map(|half| half.ordered);
         let interest = self.reader.interest(&record.state, ordered);
         if let Interest::Until(offsets) = interest {
@@ -393,9 +409,10 @@ impl<R: StreamReader> Intake<'_, R> {
         }
         let [a, b] = &record.halves;
         let is_settled = |[to_a, to_b]: [u64; 2]| a.settled() >= to_a && b.settled() >= to_b;
-        let is_closed = a.is_closed() && b.is_closed();
+        let is_closed = [a, b].iter().all(|half| half.is_closed() || half.is_ignored);
         if is_closed || interest == Interest::Nothing || record.released_at.is_some_and(is_settled)
         {
+            flow.summary.is_passed = interest == Interest::Nothing;
             flow.end_as(Phase::Released);
         }
     }

@@ -5,6 +5,7 @@
 //! (`passage`). Pipes cache the bytes (`cache`), so that only another node has to load them.
 //! Fragments are collected in the same way (`datagrams`).
 
+mod blocked;
 mod cache;
 mod connection;
 mod datagrams;
@@ -26,7 +27,7 @@ mod terms;
 pub(crate) mod tests;
 
 pub use reader::{Interest, Reading, Ruling, STATE_BYTES_MAX, StoredState, StreamReader};
-pub(crate) use terms::STREAMS;
+pub(crate) use terms::{DOMAIN_STREAMS, STREAMS};
 
 use super::ftp::InsideNumbers;
 use crate::extension::{
@@ -44,6 +45,7 @@ use crate::verdict::DropReason;
 use cache::{Cache, View};
 use connection::{Phase, Summary};
 use core::any::Any;
+use firewall_mark::Mark;
 use intake::{Events, Fault, Intake};
 use memo::{Memo, Step};
 use nearstate_placement::{FlowTuple, Side};
@@ -52,7 +54,6 @@ use nearstate_store::{Endpoint, Key};
 use passage::Arrived;
 use segment::Segment;
 use settings::{Midstream, Settings, WhenFull};
-use storage::Found;
 use terms::Counts;
 
 /// A segment that fills a hole may exceed a bound by one of so many bytes, or its flow would stall.
@@ -102,8 +103,8 @@ pub struct Reassembler<R> {
     settings: Settings,
     timeouts: Timeouts,
     counts: Counts,
-    /// The firewall's entry has one mark, which belongs to the shipped reassembler.
-    marks_firewall: bool,
+    /// Only the shipped reassemblers have one.
+    mark: Mark,
     ftp: Option<InsideNumbers>,
 }
 
@@ -126,8 +127,17 @@ impl<R: StreamReader> Reassembler<R> {
         kind: &'static State,
         reader: R,
     ) -> Result<(), SettingsError> {
+        let wraps_firewall = setup.chain().function_names().contains(&"firewall");
+        let marks = [(STREAMS.kind, Mark::OF_STREAMS), (DOMAIN_STREAMS.kind, Mark::OF_DOMAINS)];
+        let mark = marks
+            .into_iter()
+            .find(|it| wraps_firewall && it.0 == kind.kind)
+            .map_or(Mark::NONE, |it| it.1);
         let own = &mut setup.borrowing(&REASSEMBLY);
         let mut settings = own.settings::<Settings>()?.checked()?;
+        if mark == Mark::OF_DOMAINS {
+            (settings.when_full, settings.midstream) = (WhenFull::Drop, Midstream::Inspect);
+        }
         if reader.is_passive() {
             settings.when_full = WhenFull::Pass;
             if settings.midstream == Midstream::Drop {
@@ -135,11 +145,9 @@ impl<R: StreamReader> Reassembler<R> {
             }
         }
         let counts = Counts::new(own);
-        let wraps_firewall = setup.chain().function_names().contains(&"firewall");
-        let marks_firewall = wraps_firewall && kind.kind == STREAMS.kind;
         let timeouts = setup.chain().timeouts;
         let ftp = InsideNumbers::of(setup)?;
-        let function = Self { reader, kind, settings, timeouts, counts, marks_firewall, ftp };
+        let function = Self { reader, kind, settings, timeouts, counts, mark, ftp };
         if wraps_firewall {
             setup.wrap("firewall", function)
         } else {
@@ -194,10 +202,10 @@ impl<R: StreamReader> Reassembler<R> {
         arrived: Arrived<'_>,
     ) -> Result<Ruling, Halt> {
         let Arrived { head, slot, .. } = arrived;
-        if self.marks_firewall && firewall_mark::is_set(call, slot, &head.tuple)? {
+        if self.mark.is_set(call, slot, &head.tuple)? {
             if head.is_bare_syn() && slot == call.slot() {
                 let key = self.key(call, &head.tuple);
-                firewall_mark::withdraw(call, key, &head, self.timeouts.tcp_established_s)?;
+                self.mark.withdraw(call, key, &head, self.timeouts.tcp_established_s)?;
             }
             return Ok(Ruling::Pass);
         }
@@ -215,9 +223,15 @@ impl<R: StreamReader> Reassembler<R> {
     ) -> Result<Ruling, Halt> {
         let frame = call.packet().frame;
         let parsed = call.packet().parsed;
-        if call.is_fragment() {
+        if call.is_fragment() && self.sees_later_fragments() {
             // Later fragments do not come again when their first one turns round.
             return if call.is_hairpin() { Ok(Ruling::Pass) } else { self.collect(call, local) };
+        }
+        // The first fragment of a datagram tells its protocol, but a stream would lack bytes.
+        if call.is_fragment() && call.tuple().protocol == tcp::PROTOCOL {
+            let passes =
+                self.reader.is_passive() || self.mark.is_set(call, call.slot(), &call.tuple())?;
+            return if passes { Ok(Ruling::Pass) } else { Err(DropReason::Fragment.into()) };
         }
         let is_error = matches!(parsed.transport, Transport::IcmpError { .. });
         let tuple = if is_error { outer_tuple(frame, parsed) } else { call.tuple() };
@@ -242,6 +256,16 @@ impl<R: StreamReader> Reassembler<R> {
         if memo.step == Step::Decided {
             return Ok(memo.ruling);
         }
+        match self.peek(call)?.head().map(|it| it.summary) {
+            Some(Summary { phase: Phase::Blocked, .. }) if !self.reader.is_passive() => {
+                return Err(self.counts.reason(Fault::Blocked).drop());
+            }
+            Some(Summary { is_passed: true, .. }) => return Ok(Ruling::Pass),
+            None if self.mark.is_passed(call)? => {
+                return Ok(Ruling::Pass);
+            }
+            _ => {}
+        }
         let line = cache.find(&self.key(call, &tuple));
         self.read_alone(call, &mut self.intake(reader, cache.view(line)), &head)
     }
@@ -250,13 +274,11 @@ impl<R: StreamReader> Reassembler<R> {
     fn explain(&self, call: &mut Call<'_>) -> Result<Ruling, Halt> {
         let slot = call.slot();
         let tuple = call.tuple();
-        if self.marks_firewall && firewall_mark::is_set(call, slot, &tuple)? {
+        if self.mark.is_set(call, slot, &tuple)? {
             call.remark(|| "the flow needs no more inspection".to_owned());
             return Ok(Ruling::Pass);
         }
-        let key = self.key(call, &tuple);
-        let found = Found { slot, key, entry: call.peek(slot, &key)? };
-        match found.head().map_or(Phase::Followed, |head| head.summary.phase) {
+        match self.peek(call)?.head().map_or(Phase::Followed, |head| head.summary.phase) {
             Phase::Blocked => return Err(self.counts.reason(Fault::Blocked).drop()),
             Phase::Followed => {
                 call.remark(|| "a real packet is inspected here, and may be dropped".to_owned())
@@ -272,12 +294,22 @@ impl<R: StreamReader> PacketFunction for Reassembler<R> {
         call.inner()?;
         if call.has_requests() {
             // The packet comes again after that commit, unless a limit refuses its flow.
-            if self.marks_firewall {
-                firewall_mark::is_set(call, call.slot(), &call.tuple())?;
+            let is_marked = self.mark.is_set(call, call.slot(), &call.tuple())?;
+            // The segment of a blocked connection must not bring its long lifetime back.
+            if is_marked || self.block_of(call)?.is_none() {
+                return Ok(());
             }
+        }
+        if !self.reader.follows(call, self.key(call, &call.tuple()))? {
             return Ok(());
         }
         let ruling = call.with_local(|call, local| self.decide(call, local));
+        let is_refused = |it: Result<Ruling, Halt>| {
+            it.map_or_else(|halt| halt.dropped_as().is_some(), |it| it >= Ruling::Block)
+        };
+        if ruling.is_some_and(is_refused) {
+            self.abort(call)?;
+        }
         let refusal = || self.reader.reason().map_or(DropReason::RuleDenied.into(), |it| it.drop());
         match ruling.unwrap_or_else(|| self.explain(call))? {
             Ruling::Pass => Ok(()),
@@ -298,7 +330,7 @@ impl<R: StreamReader> PacketFunction for Reassembler<R> {
     }
 
     fn sees_later_fragments(&self) -> bool {
-        true
+        self.mark != Mark::OF_DOMAINS
     }
 
     fn edit(&self, note: &Note, frame: &mut Frame, _: &Parsed) {

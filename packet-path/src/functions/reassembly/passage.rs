@@ -4,14 +4,14 @@
 //! `a_signature_is_found_at_every_split_across_nodes_and_kills`.
 
 use super::cache::Cache;
-use super::connection::{BOTH, Connection, Phase, Summary};
+use super::connection::{BOTH, Connection, Phase, Record, Summary};
 use super::intake::{Events, Fault, Intake, Stop};
 use super::memo::{Memo, Step};
 use super::reader::{Ruling, StreamReader};
 use super::segment::Segment;
 use super::settings::{Midstream, WhenFull};
 use super::storage::{Change, Found};
-use super::{Reassembler, edits, firewall_mark};
+use super::{Reassembler, edits};
 use crate::extension::{Call, Counter, Halt, Waiting};
 use crate::packet::headers::tcp::flags::{FIN, RST, SYN, URG};
 use nearstate_store::SlotId;
@@ -40,10 +40,7 @@ impl Arrived<'_> {
     fn writes(&self, stored: Option<Summary>) -> bool {
         let head = &self.head;
         let is_first = |it: Summary| !it.has_spoken[it.direction_of(&head.tuple) as usize];
-        head.is_tcp()
-            && (!head.payload.is_empty()
-                || head.has(SYN | FIN)
-                || !head.has(RST) && stored.is_some_and(is_first))
+        head.takes_numbers() || head.is_tcp() && !head.has(RST) && stored.is_some_and(is_first)
     }
 }
 
@@ -127,9 +124,21 @@ impl<R: StreamReader> Reassembler<R> {
         segment: &Segment<'_>,
     ) -> Result<Ruling, Halt> {
         intake.show_alone(segment);
+        while self.must_read_again(call, intake)? {
+            intake.show_alone(segment);
+        }
         let ruling = self.settle(call, intake)?;
         Memo::note(call, Step::Decided, ruling);
         Ok(ruling)
+    }
+
+    fn must_read_again(
+        &self,
+        call: &mut Call<'_>,
+        intake: &mut Intake<'_, R>,
+    ) -> Result<bool, Halt> {
+        let attempt = Memo::of(call).attempt;
+        Ok(intake.events.has_findings && self.reader.fetch(intake.memory, call, attempt)?)
     }
 
     fn settle(&self, call: &mut Call<'_>, intake: &mut Intake<'_, R>) -> Result<Ruling, Halt> {
@@ -161,20 +170,22 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
             return Ok(ruling);
         }
         let mut new = old.clone();
-        self.add_waiting_acks(&mut new);
-        if let Err(stop) = self.intake.take_frame(&mut new, head, self.arrived.tail) {
-            return self.on_stop(&old, stop);
+        loop {
+            self.add_waiting_acks(&mut new);
+            if let Err(stop) = self.intake.take_frame(&mut new, head, self.arrived.tail) {
+                return self.on_stop(&old, stop);
+            }
+            if !self.function.must_read_again(self.call, &mut self.intake)? {
+                break;
+            }
+            new.clone_from(&old);
+            if self.writes {
+                self.intake.view.begin_draft();
+            }
         }
         let ruling = self.function.settle(self.call, &mut self.intake)?;
-        match ruling {
-            Ruling::Pass => {}
-            // The rule drops each repeat of a SYN too, so a scan leaves no state.
-            Ruling::Block | Ruling::BlockAndReject
-                if !head.is_bare_syn() && !self.intake.events.is_apart =>
-            {
-                new.end_as(Phase::Blocked);
-            }
-            _ => return self.decide(ruling),
+        if !self.apply(ruling, &mut new) {
+            return self.decide(ruling);
         }
         let slack_bytes = self.function.settings.direction_bytes / SLACK_ONE_OF;
         let must_commit = is_new || new.must_replace(&old, slack_bytes);
@@ -182,7 +193,7 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
         if !must_commit || head.has(FIN) && AnyMutant::FinLeavesUncommitted.is_present() {
             return self.decide(ruling);
         }
-        if self.writes {
+        if self.writes && ruling == Ruling::Pass {
             self.add_waiting_packets(&mut new);
         } else if ruling == Ruling::Pass
             && self.call.is_being_changed(&self.found.key)
@@ -192,6 +203,26 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
             return self.decide(ruling);
         }
         Err(self.commit(&old, &new, Step::Committing, ruling))
+    }
+
+    /// Applies a ruling to the flow's draft. Returns whether that may be committed.
+    fn apply(&self, ruling: Ruling, flow: &mut Connection<R::State>) -> bool {
+        let head = &self.arrived.head;
+        let reader = &self.function.reader;
+        match ruling {
+            Ruling::Pass => true,
+            // The rule drops each repeat of a SYN too, so a scan leaves no state.
+            _ if head.is_bare_syn() || self.intake.events.is_apart => false,
+            Ruling::Block | Ruling::BlockAndReject => {
+                flow.end_as(Phase::Blocked);
+                flow.summary.blocking_rule = reader.blocking_rule(self.intake.memory);
+                true
+            }
+            // A later packet may complete a name that allows the flow.
+            Ruling::Drop if head.takes_numbers() => reader.rereads(&flow.record.state),
+            Ruling::Drop => reader.keeps_dropped() && flow.record != Record::default(),
+            Ruling::Reject => false,
+        }
     }
 
     /// Applies the policy for a connection without a known start. Returns `None` to follow it.
@@ -329,9 +360,8 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
         self.count_events(Call::count_commit);
         if new.summary.phase == Phase::Released && old.summary.phase != Phase::Released {
             self.call.count_commit(function.counts.released, 1);
-            if function.marks_firewall
-                && let Ok(Some(halt)) | Err(halt) =
-                    firewall_mark::set(self.call, &self.found, &tuple)
+            if let Ok(Some(halt)) | Err(halt) =
+                function.mark.set(self.call, &self.found, &tuple, new.summary.is_passed)
             {
                 return halt;
             }

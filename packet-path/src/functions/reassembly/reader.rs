@@ -3,7 +3,8 @@
 use crate::extension::{Call, Halt, Local, Reason};
 use core::fmt::Debug;
 use core::panic::RefUnwindSafe;
-use nearstate_inspect::{Arrival, Direction, Packet, Stream};
+use nearstate_inspect::{Arrival, Direction, Notes, Packet, Stream};
+use nearstate_store::Key;
 
 /// Most bytes of a reader's state for one flow.
 pub const STATE_BYTES_MAX: usize = 400;
@@ -119,6 +120,53 @@ pub trait StreamReader: Debug + Send + Sync + RefUnwindSafe + 'static {
     /// Says whether the reader goes on, after so many ordered bytes in each direction.
     fn interest(&self, _state: &Self::State, _ordered: [u64; 2]) -> Interest {
         Interest::More
+    }
+
+    /// Whether the reader wants the packet's flow, whose entry would have this key.
+    #[doc(hidden)]
+    fn follows(&self, _call: &mut Call<'_>, _key: Key) -> Result<bool, Halt> {
+        Ok(true)
+    }
+
+    /// Returns the room for bytes that the reader keeps beside a flow's state.
+    #[doc(hidden)]
+    fn notes<'m>(&self, _memory: &'m mut Self::Memory) -> Option<&'m mut Notes> {
+        None
+    }
+
+    /// Reads the entries that the findings depend on. Returns whether to read the frame again.
+    #[doc(hidden)]
+    fn fetch(
+        &self,
+        _memory: &mut Self::Memory,
+        _call: &mut Call<'_>,
+        _attempt: u32,
+    ) -> Result<bool, Halt> {
+        Ok(false)
+    }
+
+    /// Whether the state that a dropped packet leaves is committed.
+    #[doc(hidden)]
+    fn keeps_dropped(&self) -> bool {
+        false
+    }
+
+    /// Whether the reader judges repeated segments too. Only then may dropped bytes be stored.
+    #[doc(hidden)]
+    fn rereads(&self, _state: &Self::State) -> bool {
+        false
+    }
+
+    /// Returns after how many bytes the segments of a direction come without their stream.
+    #[doc(hidden)]
+    fn depth_bytes(&self, _state: &Self::State, _direction: Direction) -> u64 {
+        u64::MAX
+    }
+
+    /// Returns the number of the rule that blocks the frame's flow, or 0.
+    #[doc(hidden)]
+    fn blocking_rule(&self, _memory: &Self::Memory) -> u32 {
+        0
     }
 
     /// Whether no packet may be dropped or changed, because the function only watches.

@@ -62,6 +62,11 @@ impl<'a> Segment<'a> {
         self.header.tcp_flags & flags != 0
     }
 
+    /// Whether it is a segment that its sender repeats until it is acknowledged.
+    pub(super) const fn takes_numbers(&self) -> bool {
+        self.is_tcp() && (!self.payload.is_empty() || self.has(flags::SYN | flags::FIN))
+    }
+
     pub(super) const fn is_bare_syn(&self) -> bool {
         self.has(flags::SYN) && !self.has(flags::ACK)
     }

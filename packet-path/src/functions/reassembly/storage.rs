@@ -1,7 +1,7 @@
 //! Reads a flow from the store or the pipe's cache, and commits its next version.
 
 use super::cache::View;
-use super::connection::{BOTH, Connection, Head, Phase, RECORD_AT, Record, place};
+use super::connection::{BOTH, Connection, Head, NOTES, Phase, RECORD_AT, Record, place};
 use super::encoding::RECORD_BYTES_MAX;
 use super::memo::Memo;
 use super::reader::StoredState;
@@ -55,21 +55,22 @@ impl Found {
         let Some(Head { summary, record_bytes, needed_from, .. }) = self.head() else {
             return Ok(None);
         };
-        let Ok(bytes) = view.record(record_bytes) else {
+        let record = view.record(record_bytes).map(|it| Record::decode(it).unwrap_or_default());
+        let Some(record) = record.ok().filter(|it| view.notes(it.notes).is_some()) else {
             let guess = |direction: Direction| {
                 let from = needed_from[direction as usize];
                 place(direction, from..from + GUESSED_BYTES)
             };
             return Err(self.load(call, sent.map_or(0..0, guess)));
         };
-        Ok(Some(Connection { summary, record: Record::decode(bytes).unwrap_or_default() }))
+        Ok(Some(Connection { summary, record }))
     }
 
-    /// Requests the record and these bytes.
+    /// Requests the record, the notes and these bytes.
     pub(super) fn load(&self, call: &mut Call<'_>, bytes: Range<u64>) -> Halt {
         Memo::change(call, |memo| memo.has_loaded = true);
         let version = self.entry.unwrap_or(Entry::BLANK).version;
-        let ranges = if bytes.is_empty() { &[RECORD][..] } else { &[RECORD, bytes] };
+        let ranges = if bytes.is_empty() { &[RECORD, NOTES][..] } else { &[RECORD, NOTES, bytes] };
         call.load(&LargeRequest::new(self.slot, self.key, version, ranges))
     }
 
@@ -114,7 +115,14 @@ impl<S: StoredState> Change<'_, S> {
     /// Fills the edit, and returns the number of new bytes.
     fn write(&self, view: &mut View<'_>, edit: &mut LargeEdit, record: &[u8]) -> Option<u64> {
         let begins_anew = self.has_restarted || self.new.summary.phase != Phase::Followed;
-        edit.clear(if begins_anew { 0..RECORD.end } else { RECORD }).ok()?;
+        edit.clear(if begins_anew { 0..NOTES.end } else { RECORD }).ok()?;
+        let notes = self.new.record.notes;
+        if notes != self.old.record.notes {
+            edit.clear(NOTES).ok()?;
+            if notes.length > 0 {
+                edit.write(notes.range().start, view.notes(notes)?).ok()?;
+            }
+        }
         let mut written = 0;
         for direction in BOTH {
             let empty = Default::default();

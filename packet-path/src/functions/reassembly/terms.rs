@@ -15,6 +15,11 @@ pub(crate) const STREAMS: State = State::new(
 .lifetime("as the flow at a firewall; a datagram 32 s, over IPv6 62 s")
 .described_by(describe);
 
+pub(crate) const DOMAIN_STREAMS: State =
+    State::new(91, "domain-streams", "The recent bytes of a flow whose domain the firewall reads.")
+        .lifetime("as the flow at the firewall, or until its handshake of TLS or QUIC")
+        .described_by(describe);
+
 const STORED: Term = Term::new("stored-bytes", "Bytes of streams that were committed.");
 const LOADS: Term = Term::new("stream-loads", "Packets that had to fetch bytes from the store.");
 const PICKED_UP: Term =
@@ -104,6 +109,12 @@ fn describe(key: &Key, value: Option<&Value>) -> String {
             "{subject} is inspected: {to_server} bytes to the server, {to_client} to the client"
         ),
         Phase::Released => format!("{subject} passes without inspection"),
-        Phase::Blocked => format!("a rule has dropped {subject}"),
+        Phase::Blocked => match summary.blocking_rule {
+            0 => format!("a rule has dropped {subject}"),
+            rule if key.kind() == DOMAIN_STREAMS.kind => {
+                format!("rule number {rule} has denied the domain of {subject}")
+            }
+            sid => format!("a rule has dropped {subject}: sid {sid}"),
+        },
     }
 }

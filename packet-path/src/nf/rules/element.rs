@@ -12,6 +12,7 @@ use nearstate_store::Address;
 pub(crate) enum Kind {
     Addresses,
     Ports,
+    Domains,
 }
 
 impl Kind {
@@ -19,6 +20,7 @@ impl Kind {
         match self {
             Self::Addresses => "addresses",
             Self::Ports => "ports",
+            Self::Domains => "domains",
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The ordered rules of a firewall, and the search for the first one that matches.
 
+use super::domains::DomainTest;
 use super::index::Index;
 use super::selector::{LargeSet, Point, Selector};
 use super::sets::Sets;
@@ -22,6 +23,7 @@ const QUOTED_MAX: usize = 256;
 #[derive(Debug, PartialEq, Eq)]
 pub struct FullRule {
     pub(crate) selector: Selector,
+    pub(crate) domains: Option<DomainTest>,
     pub(crate) action: Action,
     /// Whether the sender of a denied packet gets an answer.
     pub(crate) rejects: bool,
@@ -43,6 +45,10 @@ impl FullRule {
     /// Returns the rule as a trace shows it.
     pub(crate) fn shown(&self) -> String {
         self.plain.as_ref().map_or_else(|| self.text.clone(), ToString::to_string)
+    }
+
+    fn denies_by_domain(&self) -> bool {
+        self.domains.is_some() && self.action == Action::Deny
     }
 
     /// Returns the word behind `name`.
@@ -88,7 +94,7 @@ impl PartialEq for Indexed {
     /// Ignores how the rules are spelled.
     fn eq(&self, other: &Self) -> bool {
         fn meaning(rule: &FullRule) -> impl PartialEq {
-            (&rule.selector, rule.action, rule.rejects, rule.logs, &rule.name)
+            (&rule.selector, &rule.domains, rule.action, rule.rejects, rule.logs, &rule.name)
         }
         self.rules.iter().map(meaning).eq(other.rules.iter().map(meaning))
     }
@@ -186,7 +192,22 @@ impl RuleSet {
     #[inline]
     pub(crate) fn match_of(&self, point: &Point) -> Option<RuleMatch> {
         let at = self.position(point)?;
-        Some(RuleMatch { number: RuleNumber::at(at), action: self.all()[at].action })
+        if self.all()[at].domains.is_some() {
+            return self.match_before_domain(point, at);
+        }
+        Some(self.match_at(at))
+    }
+
+    pub(crate) fn match_at(&self, at: usize) -> RuleMatch {
+        RuleMatch { number: RuleNumber::at(at), action: self.all()[at].action }
+    }
+
+    /// Lets a flow open by the rule `first`, which has domains, if any domain could allow it.
+    #[inline(never)]
+    fn match_before_domain(&self, point: &Point, first: usize) -> Option<RuleMatch> {
+        let found = self.match_at(self.position_among(point, |it| !it.denies_by_domain())?);
+        let opening = RuleMatch { number: RuleNumber::at(first), action: Action::Allow };
+        Some(if found.action == Action::Allow { opening } else { found })
     }
 
     /// Loads the parts of large sets that these flows need, so that their waits for memory overlap.
@@ -203,7 +224,7 @@ impl RuleSet {
     }
 
     /// Does the same among the chosen rules.
-    pub(super) fn position_among(
+    pub(crate) fn position_among(
         &self,
         point: &Point,
         is_chosen: impl Fn(&FullRule) -> bool,
@@ -220,8 +241,8 @@ impl RuleSet {
     /// Decides on a flow from outside by those rules that apply to every source.
     pub(crate) fn decide_for_any_source(&self, tuple: &FlowTuple) -> Option<Action> {
         let point = Point::of_flow(Side::Outside, tuple);
-        let applies = |it: &Selector| it.holds(&point) && it.has_any_source();
-        let found = self.shared.index.first(&point, |at| applies(&self.all()[at].selector));
+        let found = self
+            .position_among(&point, |it| it.selector.has_any_source() && !it.denies_by_domain());
         found.map(|at| self.all()[at].action)
     }
 

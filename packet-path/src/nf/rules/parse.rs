@@ -1,5 +1,6 @@
 //! The grammar of rules and selectors.
 
+use super::domains::{DomainTest, Domains, patterns_of};
 use super::element::{Element, Kind};
 use super::list::FullRule;
 use super::ranges::{Ranges, Span};
@@ -48,17 +49,20 @@ impl FullRule {
             parser.words.choose(&actions, "'allow', 'deny' or 'reject'", "a rule begins with")?
         };
         let conditions = parser.conditions()?;
+        let domains = parser.domains(&conditions.protocols, action)?;
         let mut logs = parser.words.take("log");
         let name = parser.name()?;
         logs |= parser.words.take("log");
-        parser.words.finish("expected 'from', 'to' or 'port', and at the end 'log' or 'name'")?;
+        parser
+            .words
+            .finish("expected 'from', 'to' or 'port', and at the end 'domain', 'log' or 'name'")?;
         let is_plain = parser.is_plain && !rejects && !logs && name.is_none();
         let side = conditions.direction.side().filter(|_| is_plain);
         let plain = side.map(|side| Box::new(conditions.plain(action, side)));
         let text = without_comment(text).split_whitespace().collect::<Vec<_>>().join(" ");
         let names_types = conditions.names_types;
         let selector = conditions.selector();
-        Ok(Self { selector, action, rejects, logs, names_types, name, text, plain })
+        Ok(Self { selector, domains, action, rejects, logs, names_types, name, text, plain })
     }
 }
 
@@ -278,6 +282,30 @@ impl Parser<'_> {
         Ok(list)
     }
 
+    fn domains(
+        &mut self,
+        protocols: &[Span],
+        action: Action,
+    ) -> Result<Option<DomainTest>, RuleError> {
+        if !self.words.take("domain") {
+            return Ok(None);
+        }
+        if !protocols.iter().all(|protocol| WITH_PORTS.contains(protocol)) {
+            return Err(self.words.wrong("domain", "only 'tcp' and 'udp' have domains"));
+        }
+        self.is_plain = false;
+        let is_negated = self.words.take_negation();
+        let lists = match self.words.take("any") {
+            true => Vec::new(),
+            false => self.words.list("'any' or a domain", |word| domains(word, self.sets))?,
+        };
+        let needs_answer = self.words.take("resolved");
+        if needs_answer && (is_negated || action == Action::Deny) {
+            return Err(self.words.wrong("resolved", "it needs 'allow' and a list without 'not'"));
+        }
+        Ok(Some(DomainTest { lists, is_negated, needs_answer }))
+    }
+
     fn name(&mut self) -> Result<Option<String>, RuleError> {
         if !self.words.take("name") {
             return Ok(None);
@@ -286,6 +314,20 @@ impl Parser<'_> {
         check_name(name).map_err(|why| self.words.wrong(name, why))?;
         Ok(Some(name.to_owned()))
     }
+}
+
+fn domains(word: &str, sets: &Sets) -> Result<Arc<Domains>, String> {
+    let Some(name) = word.strip_prefix('@') else {
+        let is_keyword =
+            ["any", "log", "name", "resolved"].iter().any(|it| word.eq_ignore_ascii_case(it));
+        if is_keyword || !word.contains('.') && sets.get(word).is_ok() {
+            return Err(format!("expected a domain; a set is written @{word}, and a host {word}."));
+        }
+        let included = patterns_of(word)?.iter().collect();
+        return Ok(Domains { included, ..Domains::default() }.into());
+    };
+    let set = Some(sets.get(name)?).filter(|set| set.kind == Some(Kind::Domains));
+    Ok(set.ok_or("this place needs a set with `domains = true`")?.domains.clone())
 }
 
 fn item(kind: Kind, word: &str, sets: &Sets) -> Result<Item, String> {

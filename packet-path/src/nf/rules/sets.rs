@@ -1,5 +1,6 @@
-//! Named sets of addresses or ports, and the lines that list their elements.
+//! Named sets of addresses, ports or domains, and the lines that list their elements.
 
+use super::domains::{Domains, patterns_of};
 use super::element::{Element, Kind};
 use super::ranges::{IPV4, Ranges, Span};
 use super::zones::ZoneSets;
@@ -22,6 +23,7 @@ pub(crate) struct Set {
     /// The number of listed elements and exceptions.
     pub(crate) listed: usize,
     pub(super) ranges: Arc<Ranges>,
+    pub(crate) domains: Arc<Domains>,
 }
 
 impl Set {
@@ -105,11 +107,26 @@ pub(crate) struct SetBuilder {
     listed: usize,
     included: Vec<Span>,
     excepted: Vec<Span>,
+    /// The included and the excepted domains, one in each line.
+    domains: [String; 2],
 }
 
 impl SetBuilder {
     pub(crate) fn of_addresses() -> Self {
         Self { kind: Some(Kind::Addresses), ..Self::default() }
+    }
+
+    pub(crate) fn of_domains() -> Self {
+        Self { kind: Some(Kind::Domains), ..Self::default() }
+    }
+
+    fn add_domains(&mut self, list: usize, line: &str) -> Result<(), String> {
+        for word in domains_in(line) {
+            self.domains[list].extend(patterns_of(word)?.iter().flat_map(|it| [it, "\n"]));
+            self.listed += 1;
+            check_count(self.listed)?;
+        }
+        Ok(())
     }
 
     /// Adds the addresses of a feed, which its writer has checked and limited.
@@ -121,6 +138,9 @@ impl SetBuilder {
 
     /// Adds the elements of a line.
     pub(crate) fn include(&mut self, line: &str) -> Result<(), String> {
+        if self.kind == Some(Kind::Domains) {
+            return self.add_domains(0, line);
+        }
         for element in elements_of(line) {
             let element = self.admit(element?)?;
             self.included.extend(element.spans());
@@ -130,6 +150,9 @@ impl SetBuilder {
 
     /// Keeps the elements of a line out of the set.
     pub(crate) fn except(&mut self, line: &str) -> Result<(), String> {
+        if self.kind == Some(Kind::Domains) {
+            return self.add_domains(1, line);
+        }
         for element in elements_of(line) {
             let element = self.admit(element?)?;
             self.excepted.extend(element.spans());
@@ -148,12 +171,14 @@ impl SetBuilder {
     }
 
     pub(crate) fn finish(self) -> Set {
-        let Self { kind, listed, mut included, mut excepted } = self;
+        let Self { kind, listed, mut included, mut excepted, domains } = self;
         if !excepted.is_empty() {
             excepted.extend(Span::ALL.without(included));
             included = Span::ALL.without(excepted);
         }
-        Set { kind, listed, ranges: Arc::new(Ranges::new(included)) }
+        let ranges = Arc::new(Ranges::new(included));
+        let [included, excepted] = domains.map(|all| all.lines().collect());
+        Set { kind, listed, ranges, domains: Domains { included, excepted }.into() }
     }
 }
 
@@ -177,13 +202,23 @@ pub(crate) fn elements_of(line: &str) -> impl Iterator<Item = Result<Element, St
         if core::mem::replace(&mut follows_address, is_address) && is_address && is_mask {
             return Err(format!("'{word}' looks like a mask: write a length, as in 10.0.0.0/8"));
         }
-        word.parse()
+        word.parse().map_err(|why| match patterns_of(word) {
+            Ok(_) if word.contains('.') && word.ends_with(char::is_alphabetic) => {
+                format!("{why}; a set of names needs `domains = true`")
+            }
+            _ => why,
+        })
     })
 }
 
 /// Returns the elements of a line as they are written.
 pub(crate) fn words_in(line: &str) -> impl Iterator<Item = &str> {
     words_of(without_comment(line))
+}
+
+/// Does the same for domains, behind which only `#` begins a comment.
+pub(crate) fn domains_in(line: &str) -> impl Iterator<Item = &str> {
+    words_of(super::words::without_comment(line))
 }
 
 fn words_of(text: &str) -> impl Iterator<Item = &str> {

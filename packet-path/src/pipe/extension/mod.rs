@@ -152,7 +152,7 @@ impl Extension {
         let program = &counts.program;
         let local_memory =
             program.new_local_memory(mix(mix(pipe.client) ^ chain.version()) ^ pipe.seed);
-        if chain.chain().runs("ips") {
+        if ["ips", "domains"].iter().any(|name| chain.chain().runs(name)) {
             counters.functions.alerts.open();
         }
         Box::new(Self {

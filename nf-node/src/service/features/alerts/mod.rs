@@ -7,7 +7,7 @@ use crate::service::messages::envelope::names_of;
 use crate::service::messages::live::{Filter, LiveAnswer};
 use crate::service::messages::refusal::Refusal;
 use crate::service::scrape::{Definition, Scrape};
-use crate::service::state::feature::{Answering, Asked, Feature};
+use crate::service::state::feature::{Answering, Asked, Feature, StatusCounts};
 use crate::service::state::node_state::NodeState;
 use futures::future::BoxFuture;
 use nearstate_store::Time;
@@ -22,6 +22,9 @@ enum Question {
     Signatures {},
 }
 
+/// Most tenants with skipped rules that a report names.
+const NAMED_MAX: usize = 8;
+
 pub(super) struct Alerts;
 
 impl Feature for Alerts {
@@ -31,6 +34,15 @@ impl Feature for Alerts {
 
     fn answer<'a>(&'a self, node: &'a NodeState, asked: Asked<'a>) -> Answering<'a> {
         Box::pin(answer(node, asked))
+    }
+
+    fn status(&self, node: &NodeState, counts: &mut StatusCounts) {
+        let served = node.served();
+        let all =
+            served.all().filter_map(|it| Some((it, it.chain.chain().program()?.skipped_verdicts)));
+        for (tenant, rules) in all.filter(|(_, rules)| *rules > 0).take(NAMED_MAX) {
+            counts.add(&format!("verdicts_skipped:{}", tenant.name), rules as u64);
+        }
     }
 
     fn families(&self) -> &'static [Definition] {

@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod tests;
 
+use super::domains;
 use crate::extension::{
     Call, Counter, Definition, Halt, Loss, PacketFunction, Phase, SettingsError, Setup, Term,
 };
@@ -30,7 +31,9 @@ fn build(setup: &mut Setup<'_>) -> Result<(), SettingsError> {
         && section.counts(rules)
     {
         let outcomes = rules.all().iter().map(|rule| Outcome::of(rule, setup)).collect();
-        setup.wrap_whole(RuleOutcomes { rules: rules.clone(), outcomes });
+        let stage = RuleOutcomes { rules: rules.clone(), outcomes };
+        setup.wrap_whole(stage.clone());
+        domains::add(&mut setup.borrowing(&domains::DOMAINS), stage, section)?;
     }
     Ok(())
 }
@@ -59,7 +62,7 @@ impl Outcome {
 /// The stage around the firewall.
 #[derive(Clone, Debug)]
 pub(crate) struct RuleOutcomes {
-    rules: RuleSet,
+    pub(super) rules: RuleSet,
     /// One for each rule.
     outcomes: Arc<[Outcome]>,
 }
@@ -79,6 +82,12 @@ impl PacketFunction for RuleOutcomes {
         let decisions = *call.decisions();
         let Some(rule) = decisions.rule else { return verdict };
         let Some(&Outcome { counter, logs, denial }) = self.of(rule) else { return verdict };
+        if self.rules.all()[rule.position()].domains.is_some() {
+            call.remark(|| {
+                format!("the domain decides, from {}", self.rules.words_for(rule.position()))
+            });
+            return verdict;
+        }
         if let Some(halt) = denial {
             if logs {
                 call.log(counter);

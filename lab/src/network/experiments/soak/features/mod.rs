@@ -266,7 +266,8 @@ const IPS: Feature = Feature {
     tables: |variant| {
         let action = if variant.denies { "drop" } else { "pass" };
         format!(
-            "[chain.ips]\ndepth_bytes = 32768\nunsupported = 'refuse'\nrules = [\n\
+            "[chain.ips]\ndepth_bytes = 32768\ndepth_ends = 'flow'\nlog = ['http', 'dns']\n\
+             unsupported = 'refuse'\nrules = [\n\
              '{action} tcp any any -> any 7107 (msg:\"Probe\"; content:\"forbidden\"; sid:1;)',\n\
              'drop http any any -> any any (msg:\"URI\"; http.uri; content:\"/secret\"; sid:2;)',\n\
              'alert dns any any -> any any (msg:\"Name\"; dns.query; content:\"lab\"; sid:3;)']\n"

@@ -1,0 +1,72 @@
+//! The domains that the firewall has denied, logged or learned, and the rules that allow them.
+
+use crate::client::{ClusterClient, RequestError, To};
+use futures::future::join_all;
+use nearstate_nf_node::service::domains::{DomainPage, DomainQuestion, SeenDomain};
+use nearstate_placement::Member;
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+/// The sums over the running nodes.
+#[derive(Clone, Debug, Default, Serialize)]
+#[doc(hidden)]
+pub struct DomainReport {
+    pub domains: BTreeMap<String, SeenDomain>,
+    pub forgotten: u64,
+    pub no_answer: Vec<String>,
+}
+
+impl DomainReport {
+    /// Returns settings that allow each domain at its ports: a set and a rule for each port.
+    pub fn allowing_settings(&self) -> String {
+        let mut services = BTreeMap::<_, String>::new();
+        for (name, seen) in &self.domains {
+            for (protocol, ports) in [("tcp", &seen.tcp_ports), ("udp", &seen.udp_ports)] {
+                for port in ports {
+                    *services.entry((protocol, port)).or_default() += &format!("  {name:?},\n");
+                }
+            }
+        }
+        let mut rules = String::new();
+        let mut sets = String::new();
+        for ((protocol, port), names) in services {
+            let set = format!("learned-{protocol}-{port}");
+            rules += &format!("  \"allow out {protocol} port {port} domain @{set}\",\n");
+            sets += &format!(
+                "\n[[chain.set]]\nname = \"{set}\"\ndomains = true\nelements = [\n{names}]\n"
+            );
+        }
+        let advice = "  # Allow DNS and other flows without a domain here.\n  \"deny out any\",\n";
+        format!("[chain.firewall]\nrules = [\n{rules}{advice}]\n{sets}")
+    }
+}
+
+impl ClusterClient {
+    #[doc(hidden)]
+    pub async fn domains(&self) -> Result<DomainReport, RequestError> {
+        let map = self.map().await?;
+        let members = Vec::from_iter(map.members.iter().filter(|it| it.state.is_live()));
+        let answers = join_all(Vec::from_iter(members.iter().map(|it| self.domains_at(it)))).await;
+        let mut all = DomainReport::default();
+        for (member, answer) in members.iter().zip(answers) {
+            all.no_answer.extend(answer.is_err().then(|| member.name.clone()));
+            let DomainPage { domains, forgotten } = answer.unwrap_or_default();
+            all.forgotten += forgotten;
+            domains.into_iter().for_each(|(name, it)| all.domains.entry(name).or_default().add(it));
+        }
+        Ok(all)
+    }
+
+    async fn domains_at(&self, member: &Member) -> Result<DomainPage, RequestError> {
+        let mut domains = BTreeMap::<String, _>::new();
+        loop {
+            let after = domains.keys().next_back().cloned().unwrap_or_default();
+            let question = self.about(DomainQuestion::SeenDomains { after });
+            let page = self.send(To::member(member), &question).await?.answer;
+            if page.domains.is_empty() {
+                return Ok(DomainPage { domains, ..page });
+            }
+            domains.extend(page.domains);
+        }
+    }
+}

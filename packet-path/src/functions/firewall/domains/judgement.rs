@@ -1,0 +1,134 @@
+//! Decides on a claim by the firewall's rules, and tells counters, log and report.
+
+use super::{Domains, answers};
+use crate::extension::{Call, Counter, Halt};
+use crate::functions::firewall::{Flow, judge};
+use crate::functions::reassembly::Ruling;
+use crate::nf::decisions::RuleNumber;
+use crate::nf::rules::{FullRule, Point};
+use crate::nf::state_key;
+use nearstate_inspect::domains::{Claim, Domain};
+use nearstate_inspect::{Alert, Audience};
+use nearstate_placement::{FlowTuple, Side};
+
+/// The first packet of a flow.
+#[derive(Clone, Copy)]
+pub(super) struct Opening {
+    pub(super) side: Side,
+    pub(super) tuple: FlowTuple,
+    pub(super) rule_epoch: u64,
+}
+
+impl Opening {
+    pub(super) fn of(call: &mut Call<'_>) -> Result<Option<Self>, Halt> {
+        let key = state_key::firewall(call.tenant(), &call.tuple());
+        let flow = call.peek(call.slot(), &key)?.and_then(|entry| Flow::decode(&entry.value));
+        Ok(flow.map(|it| Self {
+            side: it.opened_from,
+            tuple: it.opening(&key),
+            rule_epoch: it.rule_epoch,
+        }))
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Judgement {
+    /// The position of the deciding rule.
+    pub(super) rule: Option<usize>,
+    pub(super) ruling: Ruling,
+    /// Whether the firewall has left the decision to the domain, and so has not counted it.
+    was_awaited: bool,
+}
+
+impl Domains {
+    /// Whether the first rule for a flow has domains.
+    pub(super) fn awaits_domain(&self, Opening { side, tuple, .. }: &Opening) -> bool {
+        let rules = &self.stage.rules;
+        rules
+            .position(&Point::of_flow(*side, tuple))
+            .is_some_and(|at| rules.all()[at].domains.is_some())
+    }
+
+    fn first_rule(
+        &self,
+        call: &mut Call<'_>,
+        flow: &Opening,
+        domain: Option<&Domain>,
+    ) -> Result<Option<usize>, Halt> {
+        let rules = &self.stage.rules;
+        let point = Point::of_flow(flow.side, &flow.tuple);
+        let holds = |rule: &FullRule| rule.domains.as_ref().is_none_or(|it| it.holds(domain));
+        let needs_answer = |rule: &FullRule| rule.domains.iter().any(|it| it.needs_answer);
+        let first = rules.position_among(&point, holds);
+        match domain.filter(|_| first.is_some_and(|at| needs_answer(&rules.all()[at]))) {
+            Some(domain) if !answers::has(call, domain, flow.tuple.destination.address)? => {
+                count(call, self.unresolved);
+                Ok(rules.position_among(&point, |rule| !needs_answer(rule) && holds(rule)))
+            }
+            _ => Ok(first),
+        }
+    }
+
+    pub(super) fn judge(
+        &self,
+        call: &mut Call<'_>,
+        flow: &Opening,
+        claim: &Claim,
+    ) -> Result<Judgement, Halt> {
+        let rules = &self.stage.rules;
+        let was_awaited = self.awaits_domain(flow);
+        let rule = match claim {
+            Claim::Domain(domain) => self.first_rule(call, flow, Some(domain))?,
+            Claim::Unclear if was_awaited => {
+                count(call, self.unclear);
+                return Ok(Judgement { rule: None, ruling: Ruling::Block, was_awaited });
+            }
+            _ => self.first_rule(call, flow, None)?,
+        };
+        // If no rule could have allowed it, an invitation has opened the flow.
+        let is_invited = || rules.first_match(flow.side, &flow.tuple).is_none();
+        let found = rule.map(|at| rules.match_at(at));
+        let ruling = match judge(rules, found, flow.side, &flow.tuple, is_invited) {
+            None => Ruling::Pass,
+            Some(_) if rule.is_some_and(|at| rules.all()[at].rejects) => Ruling::BlockAndReject,
+            Some(_) => Ruling::Block,
+        };
+        Ok(Judgement { rule, ruling, was_awaited })
+    }
+
+    /// `event` describes a claim with a domain. No packet waits for the report.
+    pub(super) fn announce(
+        &self,
+        call: &mut Call<'_>,
+        judgement: Judgement,
+        event: Option<&Alert>,
+    ) {
+        let Judgement { rule, ruling, was_awaited } = judgement;
+        let is_denied = ruling != Ruling::Pass;
+        let outcome = rule.filter(|_| was_awaited).and_then(|at| self.stage.of(RuleNumber::at(at)));
+        outcome.inspect(|it| count(call, it.counter));
+        let logged = outcome.filter(|it| it.logs);
+        if let Some(outcome) = logged {
+            call.log(outcome.counter);
+            call.log_commit(outcome.counter);
+        }
+        let Some(event) = event.filter(|_| self.learns || is_denied || logged.is_some()) else {
+            return;
+        };
+        let mut event = event.clone();
+        event.rule =
+            rule.map_or(&self.defaults[usize::from(is_denied)], |at| &self.infos[at]).clone();
+        event.is_blocked = is_denied && !self.learns;
+        event.tenant = call.tenant().0;
+        event.of_firewall = Some(logged.map_or(Audience::Report, |_| Audience::ReportAndFile));
+        if call.alerts().and_then(|outbox| outbox.offer(event)).is_none() {
+            count(call, self.unreported);
+        }
+    }
+}
+
+/// Adds 1, whether this pass commits or decides.
+pub(super) fn count(call: &mut Call<'_>, counter: Counter) {
+    call.count(counter, 1);
+    call.count_commit(counter, 1);
+}

@@ -1,0 +1,239 @@
+//! Firewall rules with `domain`.
+
+use crate::messages::*;
+use crate::signatures::scattered;
+use crate::talks::{BAD, GOOD, SERVER, Talk};
+use crate::{Dice, Gateway};
+use nearstate_packet_path::Event;
+use nearstate_packet_path::config::cluster_document::ClusterDocument;
+use nearstate_packet_path::extension::{Fate, TestCluster};
+use nearstate_packet_path::packet::headers::tcp::flags::ACK;
+use nearstate_placement::Side;
+
+const ALLOW_LIST: &str = "'allow out tcp,udp domain @web name web', 'deny out any name rest'";
+const DENY_LIST: &str = "'deny out tcp,udp domain .example.net'";
+const ALLOWED: &str = "tls large-tls ipv6-tls quic large-quic http large-http http2";
+
+fn chain(rules: &str, keys: &str) -> String {
+    let ips = if keys.contains("ips") { "'ips'" } else { "" };
+    format!(
+        "functions = ['firewall', {ips}]\nfirewall.rules = [{rules}]\n{keys}\n[[chain.set]]\n\
+         name = 'web'\ndomains = true\nelements = ['*.Example.com.', 'xn--bcher-kva.test']\n\
+         except = ['.secret.example.com']"
+    )
+}
+
+fn gateway(rules: &str, keys: &str) -> Gateway {
+    Gateway::new(&chain(rules, keys))
+}
+
+#[test]
+fn an_allow_list_passes_only_its_domains_beside_other_features() {
+    for keys in
+        ["", "firewall.check_handshake = false", "firewall.tcp_window = {}", "ips.log = ['quic']"]
+    {
+        let mut gateway = gateway(ALLOW_LIST, keys);
+        assert_eq!(gateway.allowed(), ALLOWED, "{keys}");
+    }
+    assert_eq!(gateway("'reject out tcp,udp domain not @web'", "").allowed(), ALLOWED);
+}
+
+#[test]
+fn flows_without_a_domain_follow_the_next_rule() {
+    let allowed = gateway(DENY_LIST, "").allowed().replace("late-tls ", "").replace("dns ", "");
+    assert_eq!(
+        allowed,
+        format!("{ALLOWED} {BAD} {BAD} nameless-tls ssh smtp unknown-tcp unknown-udp")
+    );
+    assert_eq!(gateway(&format!("{DENY_LIST}, 'deny out any'"), "").progress(&Talk::unknown(9)), 0);
+}
+
+#[test]
+fn no_forbidden_domain_passes_in_any_pieces() {
+    for rules in [ALLOW_LIST, DENY_LIST] {
+        let mut gateway = gateway(rules, "");
+        assert!(scattered(GOOD).iter().all(|talk| gateway.passes(talk)));
+        for mut talk in scattered(BAD) {
+            talk.turns.truncate(1);
+            assert_eq!(gateway.progress(&talk), talk.len() - 1);
+        }
+    }
+}
+
+#[test]
+fn spellings_of_a_name_count_as_that_name() {
+    let mut gateway = gateway(ALLOW_LIST, "");
+    let allowed =
+        ["WWW.Example.COM", "a.b.example.com.", "a.example.com:8080", "xn--bcher-kva.test"];
+    let denied = [
+        "example.com",
+        "badexample.com",
+        "a.secret.example.com",
+        "203.0.113.7",
+        "bücher.test",
+        "a.test\0.example.com",
+        "a.example.com:1@a.test",
+    ];
+    for name in allowed.into_iter().chain(denied) {
+        for talk in [Talk::tls(&[name], 0), Talk::http([name; 2], 0), Talk::http2(name, None)] {
+            assert_eq!(gateway.passes(&talk), allowed.contains(&name), "{name}");
+        }
+    }
+}
+
+#[test]
+fn a_second_name_is_judged_too() {
+    let mut retry = server_hello();
+    retry[11..19].copy_from_slice(b"\xcf\x21\xad\x74\xe5\x9a\x61\x11");
+    for rules in [ALLOW_LIST, DENY_LIST] {
+        let mut gateway = gateway(rules, "");
+        for name in [GOOD, BAD] {
+            let [one, two] = [GOOD, name].map(|it| records(22, &hello(&[it], 0)));
+            let absolute = format!("GET http://{GOOD}/ HTTP/1.1\r\nHost: {name}\r\n\r\n");
+            let upgrade = get(&format!("{GOOD}\r\nUpgrade: websocket"), 0);
+            let fields =
+                [&get2(1, Some(GOOD), "/")[9..], b"\x0f\x17\x0f", name.as_bytes()].concat();
+            let talks = [
+                Talk::tls(&[GOOD, name], 0),
+                Talk::tcp(443, &[&one, &retry, &two]),
+                Talk::tcp(80, &[absolute.as_bytes()]),
+                Talk::tcp(80, &[&[get(GOOD, 0), get(name, 0)].concat()]),
+                Talk::tcp(80, &[&upgrade, RESPONSE, &get(name, 0)]),
+                Talk::tcp(80, &[&[preface(), frame(1, 5, 1, &fields)].concat()]),
+            ];
+            assert_eq!(talks.map(|it| gateway.passes(&it)), [name == GOOD; 6], "{rules}");
+        }
+        assert!(!gateway.passes(&Talk::tcp(80, &[&get(&format!("{GOOD}:80\r\nHost: {BAD}"), 0)])));
+        assert!(!gateway.passes(&Talk::http([GOOD; 2], 70_000)));
+    }
+}
+
+#[test]
+fn tls_and_quic_return_to_the_flow_cache_and_each_flow_counts_once() {
+    let mut cluster = gateway(ALLOW_LIST, "").cluster;
+    let talks = [
+        Talk::tls(&[GOOD], 1600),
+        Talk::quic(GOOD, 1600),
+        Talk::http([GOOD; 2], 0),
+        Talk::tls(&[BAD], 0),
+    ];
+    for (port, talk) in (1..).zip(talks) {
+        let all = talk.frames(port);
+        all.iter().for_each(|it| drop(cluster.send(2, it.side, &it.frame)));
+        let before = cluster.pipe_counts().event(Event::Shortcuts);
+        (0..4)
+            .zip(all.last().into_iter().cycle())
+            .for_each(|(_, it)| drop(cluster.send(0, it.side, &it.frame)));
+        assert_eq!(cluster.pipe_counts().event(Event::Shortcuts) > before, port <= 2, "{port}");
+    }
+    assert_eq!([cluster.count("allowed", "web"), cluster.count("denied", "rest")], [3, 1]);
+}
+
+#[test]
+fn a_resolved_domain_passes_only_to_the_addresses_of_its_answers() {
+    let rules = "'allow out tcp,udp port 53', 'allow out tcp domain @web resolved', 'deny out any'";
+    let mut gateway = gateway(rules, "");
+    let tls = Talk::tls(&[GOOD], 0);
+    let elsewhere = Talk { hosts: [tls.hosts[0], [192, 0, 2, 1].into()], ..tls.clone() };
+    let mut long = answer(GOOD, SERVER);
+    (0..90).for_each(|last| long.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 9, 0, 4, 9, 9, 9, last]));
+    long[7] += 90;
+    let framed = [query(GOOD), long].map(|it| [&(it.len() as u16).to_be_bytes()[..], &it].concat());
+    for lookup in [Talk::dns("WWW.example.com"), Talk::tcp(53, &[&framed[0], &framed[1]])] {
+        assert!(gateway.passes(&Talk::dns("other.example.com")) && !gateway.passes(&tls));
+        for _ in 0..2 {
+            assert!(gateway.passes(&lookup));
+            gateway.cluster.advance_ms(3_000_000);
+            assert!(gateway.passes(&tls) && !gateway.passes(&elsewhere));
+        }
+        gateway.cluster.advance_ms(2_000_000);
+    }
+}
+
+#[test]
+fn learning_drops_nothing_and_reports_what_the_rules_would_do() {
+    let mut gateway = gateway(ALLOW_LIST, "firewall.learn_domains = true");
+    assert!([GOOD, BAD].iter().all(|name| gateway.passes(&Talk::quic(name, 0))));
+    let [good, bad] = &gateway.events()[..] else { panic!("two events") };
+    assert!(good["quic"]["sni"] == GOOD && good["firewall"]["rule"] == "web", "{good}");
+    assert!(bad["quic"]["sni"] == BAD && bad["firewall"]["would_block"] == true, "{bad}");
+    assert_eq!(gateway.allowed(), self::gateway("", "").allowed());
+}
+
+#[test]
+fn new_rules_leave_open_flows_open_and_denied_ones_denied() {
+    let talk = Talk::tls(&[BAD], 0);
+    for (before, after) in
+        [("", ALLOW_LIST), (ALLOW_LIST, "'allow out udp domain any', 'deny out any'")]
+    {
+        let mut gateway = gateway(before, "");
+        let passed = gateway.passes(&talk);
+        gateway.cluster.apply(&format!("[chain]\n{}", chain(after, ""))).unwrap();
+        let again =
+            talk.packet(0, gateway.port).flags(ACK).seq(1000).ack(5000).payload(&talk.turns[0][0]);
+        assert_eq!(matches!(gateway.send(Side::Inside, &again.build()), Fate::Left(..)), passed);
+        assert!(!gateway.passes(&talk));
+    }
+}
+
+#[test]
+fn wrong_rules_and_sets_say_what_to_write() {
+    for (rule, words) in [
+        ("allow out any domain a.test", "only 'tcp' and 'udp'"),
+        ("allow out tcp domain *example.com", "no domain such as"),
+        ("allow out tcp domain https://a.test", "no domain such as"),
+        ("allow out tcp domain bücher.test", "xn--"),
+        ("allow out tcp domain web", "@web"),
+        ("allow out tcp to @web", "the set has domains"),
+        ("deny out tcp domain a.test resolved", "needs 'allow'"),
+    ] {
+        let error = TestCluster::new(&format!("[chain]\n{}", chain(&format!("'{rule}'"), "")))
+            .err()
+            .unwrap();
+        assert!(error.contains(words), "{error}");
+    }
+}
+
+#[test]
+fn a_removed_domain_becomes_an_exception_of_its_wildcard() {
+    let mut set = ClusterDocument::parse(&format!("[chain]\n{}", chain("", "")))
+        .unwrap()
+        .chain
+        .sets
+        .remove(0);
+    set.add(&[".new.test".into(), "secret.example.com".into()]).unwrap();
+    set.remove(&[GOOD.into(), "NEW.test".into()]).unwrap();
+    let has = |name| set.content().unwrap().contains(name).unwrap();
+    assert_eq!(
+        ["a.new.test", "secret.example.com", "new.test", GOOD].map(has),
+        [true, true, false, false]
+    );
+    assert!(set.add(&["a.secret.example.com".into()]).unwrap_err().contains("`except`"));
+}
+
+/// A fuzzer cannot change the frames of QUIC, because they are sealed.
+#[test]
+fn changed_frames_of_quic_give_the_same_result_at_any_nodes() {
+    let keys = r#"ips.rules = ['alert quic any any -> any any (ja3.string; content:","; ja4.hash; content:"q"; sid:1;)']"#;
+    let mut gateways = [1, 2].map(|seed| Gateway { dice: Dice(seed), ..gateway(DENY_LIST, keys) });
+    let dice = &mut Dice(3);
+    let hello = hello(&[BAD], 0);
+    for _ in 0..300 {
+        let mut parts = [
+            crypto(50, &hello[50..]),
+            [vec![3, 1, 1, 1, 0, 0, 0, 0, 0, 0], crypto(0, &hello[..50])].concat(),
+        ];
+        for _ in 0..=dice.below(3) {
+            let part = &mut parts[dice.below(2)];
+            let at = dice.below(part.len());
+            part[at] = [0, 0xff, dice.below(256) as u8][dice.below(3)];
+        }
+        let talk = Talk::udp(
+            443,
+            vec![(0..).zip(parts).map(|(number, it)| initial([1; 2], number, &it)).collect()],
+        );
+        let [one, other] = gateways.each_mut().map(|it| it.progress(&talk));
+        assert_eq!(one, other);
+        gateways.iter_mut().for_each(|it| drop(it.events()));
+    }
+}
