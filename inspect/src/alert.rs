@@ -3,7 +3,10 @@
 //! The packet path creates and copies alerts, so only their shared rule is on the heap.
 
 mod community_id;
+mod ended_flow;
 mod eve;
+
+pub use ended_flow::EndedFlow;
 
 use crate::buffer::Application;
 use crate::input::{Direction, Packet};
@@ -226,7 +229,7 @@ fn cut_off<const BYTES_MAX: usize>(bytes: &[u8]) -> ArrayVec<u8, BYTES_MAX> {
     ArrayVec::try_from(&bytes[..bytes.len().min(BYTES_MAX)]).unwrap_or_default()
 }
 
-/// Who learns of the firewall's decision on a domain.
+/// The readers of the firewall's decision on a domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum Audience {

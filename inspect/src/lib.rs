@@ -12,9 +12,10 @@ mod input;
 mod literals;
 mod protocols;
 mod rules;
+pub mod samples;
 
 pub use alert::{
-    Action, Alert, Audience, Detail, RuleInfo, Target, Threshold, ThresholdKind, Track,
+    Action, Alert, Audience, Detail, EndedFlow, RuleInfo, Target, Threshold, ThresholdKind, Track,
 };
 pub use buffer::{Application, Buffer};
 pub use byte_set::ByteSet;

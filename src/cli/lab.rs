@@ -125,12 +125,13 @@ struct RunArgs {
     /// The guest that `lab/edge-guest build` has made [default: target/edge-guest]
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     guest: Option<PathBuf>,
-    /// Number of rounds in which the systems of `speed`, `connections` and `balancer`, or the ways,
+    /// Number of rounds in which the systems of `speed`, `connections`, `balancer` and `domains`,
+    /// or the ways,
     /// take turns; for `bgp` the number of kills and of stops [default: 3; for `tenants` 7]
     #[arg(long, value_name = "N")]
     rounds: Option<u32>,
     /// Duration of each measurement of `speed`, `connections`, `edge-speed` and `tenants`, from 0.1
-    /// to 60; `balancer` takes whole seconds [default: 1]
+    /// to 60; `balancer` and `domains` take whole seconds [default: 1]
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     seconds: Option<Duration>,
     /// Number of tenants in the experiment `tenants`, from 2 to 1900 [default: 500]

@@ -151,6 +151,15 @@ fn connections_survive_the_active_host_only_with_the_cluster() {
 }
 
 #[test]
+#[ignore = "long: .ci/long suricata"]
+fn real_clients_reach_only_allowed_domains() {
+    let Some(lab) = Lab::up("lab-domains", "") else { return };
+    let found = lab.finds("domains", &["--rounds", "1", "--check"]);
+    let memory_mb = |list: &str| found["memory_mb"][list][0].as_f64().unwrap();
+    assert!(memory_mb("100,000 names") - memory_mb("10 names") < 30.0, "{found}");
+}
+
+#[test]
 #[ignore = "long: .ci/long programs"]
 fn speed_compares_each_system_with_nftables_on_the_same_route() {
     let Some(lab) = Lab::up("lab-speed", "") else { return };

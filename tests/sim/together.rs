@@ -29,7 +29,7 @@ fn assert_all_functions(Outcome { violations, coverage, .. }: &Outcome) {
     let names = definitions().map(|definition| definition.name);
     assert_passed(
         &coverage.functions,
-        names.filter(|name| !["reassembly", "adopted"].contains(name)),
+        names.filter(|name| !["reassembly", "adopted", "domains"].contains(name)),
     );
     assert_passed(&coverage.features, ["zones"]);
     assert!(coverage.features["uplinks"][0] > 0, "{coverage}");

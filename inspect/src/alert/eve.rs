@@ -2,6 +2,7 @@
 //!
 //! Bytes from packets stay text: a line is valid JSON and has no control character.
 
+use super::community_id::community_id;
 use super::{Alert, Detail, Target};
 use crate::buffer::Application;
 use crate::input::Direction;
@@ -29,14 +30,15 @@ impl Alert {
         line.text("timestamp", &timestamp(at));
         line.number("flow_id", self.flow_id & FLOW_ID_MASK);
         line.text("event_type", self.logged.map_or("alert", application_name));
-        self.write_end(&mut line, self.source, ["src_ip", "src_port"]);
-        self.write_end(&mut line, self.destination, ["dest_ip", "dest_port"]);
+        write_end(&mut line, self.protocol, self.source, ["src_ip", "src_port"]);
+        write_end(&mut line, self.protocol, self.destination, ["dest_ip", "dest_port"]);
         line.text("proto", &protocol_name(self.protocol));
         if let Some([kind, code]) = self.icmp {
             line.number("icmp_type", kind);
             line.number("icmp_code", code);
         }
-        self.community_id().inspect(|id| line.text("community_id", id));
+        community_id(self.protocol, [self.source, self.destination], self.icmp.map(|it| it[0]))
+            .inspect(|id| line.text("community_id", id));
         if self.of_firewall.is_some() {
             let mut decision = Object::default();
             self.write_action(&mut decision);
@@ -59,13 +61,6 @@ impl Alert {
             line.text("tenant", tenant);
         }
         line.finish()
-    }
-
-    fn write_end(&self, object: &mut Object, end: SocketAddr, [ip_key, port_key]: [&str; 2]) {
-        object.text(ip_key, &address(end.ip()));
-        if matches!(self.protocol, 6 | 17 | 132) {
-            object.number(port_key, end.port());
-        }
     }
 
     fn write_action(&self, object: &mut Object) {
@@ -92,12 +87,24 @@ impl Alert {
             };
             for (key, end) in ends {
                 let mut inner = Object::default();
-                self.write_end(&mut inner, end, ["ip", "port"]);
+                write_end(&mut inner, self.protocol, end, ["ip", "port"]);
                 object.object(key, inner);
             }
         }
         object.object("metadata", metadata_object(&rule.metadata));
         object
+    }
+}
+
+pub(super) fn write_end(
+    object: &mut Object,
+    protocol: u8,
+    end: SocketAddr,
+    [ip_key, port_key]: [&str; 2],
+) {
+    object.text(ip_key, &address(end.ip()));
+    if matches!(protocol, 6 | 17 | 132) {
+        object.number(port_key, end.port());
     }
 }
 
@@ -141,7 +148,7 @@ fn write_detail(line: &mut Object, detail: &Detail, is_logged: bool) {
 
 /// A JSON object that keeps the order of its keys.
 #[derive(Default)]
-struct Object {
+pub(super) struct Object {
     members: Vec<String>,
 }
 
@@ -150,11 +157,11 @@ impl Object {
         self.members.push(format!("{}:{value}", quoted(key)));
     }
 
-    fn number(&mut self, key: &str, value: impl Into<u64>) {
+    pub(super) fn number(&mut self, key: &str, value: impl Into<u64>) {
         self.json(key, &value.into().to_string());
     }
 
-    fn text(&mut self, key: &str, value: &str) {
+    pub(super) fn text(&mut self, key: &str, value: &str) {
         self.json(key, &quoted(value));
     }
 
@@ -166,13 +173,13 @@ impl Object {
     }
 
     /// Leaves out an empty object.
-    fn object(&mut self, key: &str, value: Self) {
+    pub(super) fn object(&mut self, key: &str, value: Self) {
         if !value.members.is_empty() {
             self.json(key, &value.finish());
         }
     }
 
-    fn finish(self) -> String {
+    pub(super) fn finish(self) -> String {
         format!("{{{}}}", self.members.join(","))
     }
 }
@@ -207,7 +214,7 @@ fn text_of(bytes: &[u8]) -> String {
     text
 }
 
-fn timestamp(at: SystemTime) -> String {
+pub(super) fn timestamp(at: SystemTime) -> String {
     let since_epoch = at.duration_since(UNIX_EPOCH).unwrap_or_default().min(TIME_MAX);
     humantime::format_rfc3339_micros(UNIX_EPOCH + since_epoch).to_string().replace('Z', "+0000")
 }
@@ -220,7 +227,7 @@ fn address(ip: IpAddr) -> String {
     }
 }
 
-fn protocol_name(protocol: u8) -> String {
+pub(super) fn protocol_name(protocol: u8) -> String {
     let name = match protocol {
         1 => "ICMP",
         2 => "IGMP",

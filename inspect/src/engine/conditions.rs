@@ -93,7 +93,12 @@ impl Inspection<'_> {
     pub(super) fn apply_effects(&mut self, rule: &Rule) {
         let mut has_room = true;
         rule.flowbit_changes.iter().for_each(|it| has_room &= self.marks.change_flowbit(*it));
-        rule.effects.iter().for_each(|effect| has_room &= self.apply(*effect));
+        for effect in &rule.effects {
+            // Like a pass, a bypass must not follow from a protocol that Suricata does not see.
+            if !(matches!(effect, Effect::Bypass) && self.needs_late_protocol(rule)) {
+                has_room &= self.apply(*effect);
+            }
+        }
         if !has_room {
             self.work.matcher.limits.reach(Limit::Flowbits);
         }

@@ -22,7 +22,10 @@ pub(super) fn rank(rule: &Rule) -> impl Ord + use<> {
         facts().any(|it| matches!(it, Fact::HasFlowint(_) | Fact::Flowint(..))),
     );
     let xbits = [false, true].map(|is_of_pair| {
-        let is_changed = |it: &Effect| matches!(it, Effect::Xbit { bit, .. } if bit.host.is_none() == is_of_pair);
+        let is_changed = |it: &Effect| match it {
+            Effect::Xbit { bit, .. } => bit.host.is_none() == is_of_pair,
+            _ => false,
+        };
         let is_read = |it: &Fact| matches!(it, Fact::Xbit(bit) if bit.host.is_none() == is_of_pair);
         stage(rule.effects.iter().any(is_changed), facts().any(is_read))
     });

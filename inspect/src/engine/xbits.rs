@@ -1,4 +1,4 @@
-//! The bits that rules keep for hosts. The caller stores them, and the engine asks for those it needs.
+//! The bits that rules keep for hosts. The caller stores them, and the engine asks for them.
 
 use arrayvec::ArrayVec;
 use core::net::IpAddr;

@@ -251,5 +251,6 @@ fn read_answer(message: &Message<'_>, visit: &mut dyn FnMut(Sighting<'_>)) -> bo
     {
         dns::addresses(raw, |address, ttl_s| visit(Sighting::Address { domain, address, ttl_s }));
     }
-    matches!(message.content, Content::Hello { hello, .. } if !hello.is_of_client() && !hello.asks_again)
+    let Content::Hello { hello, .. } = message.content else { return false };
+    !hello.is_of_client() && !hello.asks_again
 }

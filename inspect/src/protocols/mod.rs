@@ -1,8 +1,8 @@
 //! Detects the application protocol of a flow, and parses its messages into buffers.
 //!
-//! The messages depend only on the [`ProtocolState`], the [`Notes`] and the stream's bytes. All else
-//! in a [`ProtocolScratch`] is a cache. Each direction detects its protocol by itself, so one end
-//! cannot choose the parser of the other.
+//! The messages depend only on the [`ProtocolState`], the [`Notes`] and the stream's bytes. All
+//! else in a [`ProtocolScratch`] is a cache. Each direction detects its protocol by itself, so one
+//! end cannot choose the parser of the other.
 
 mod cache;
 mod context;

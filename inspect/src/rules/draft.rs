@@ -150,6 +150,9 @@ impl<'a> Draft<'a> {
         if self.gate.needs_application() {
             self.allow(traits::TRANSPORTS, traits::TCP | traits::UDP);
         }
+        if !self.info.action.drops() && self.effects.iter().any(|it| matches!(it, Effect::Bypass)) {
+            self.gate.applications &= !UNKNOWN_CLIENT;
+        }
         if self.info.action == Action::Pass {
             self.gate.applications &= !UNKNOWN_CLIENT;
             if self.info.threshold.is_some_and(|it| it.kind != ThresholdKind::Limit) {

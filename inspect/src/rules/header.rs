@@ -50,7 +50,9 @@ impl Words<'_> {
     fn end(&mut self, sets: &mut Sets<'_>, draft: &mut Draft<'_>) -> Result<End, Placed> {
         let list = self.read(|word| sets.parse(word, Kind::Addresses))?;
         draft.negates_addresses |= list.has_negation;
-        let addresses = if draft.info.action == Action::Pass { list.exact } else { list.wide };
+        let releases = draft.info.action == Action::Pass
+            || self.rule.split([';', '(']).any(|option| option.trim() == "bypass");
+        let addresses = if releases { list.exact } else { list.wide };
         Ok(End { addresses, ports: self.read(|word| sets.parse(word, Kind::Ports))?.wide })
     }
 }

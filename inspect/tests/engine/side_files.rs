@@ -65,7 +65,8 @@ fn the_files_of_suricata_tune_alerts_and_leave_drops() {
         suppress gen_id 1, sig_id 2, track by_src, ip [192.0.2.1, $HOME_NET]
         threshold gen_id 1, sig_id 3, type both, track by_dst, count 5, seconds 60
         event_filter gen_id 0, sig_id 0, type limit, track by_src, count 1, seconds 9
-        rate_filter gen_id 1, sig_id 3, track by_src, count 1, seconds 1, new_action drop, timeout 9";
+        rate_filter gen_id 1, sig_id 3, track by_src, count 1, seconds 1, new_action drop, \
+        timeout 9";
     let engine =
         load(&["classtype:own;"; 3], thresholds, "config classification: own,Mine, really, 2");
     assert_eq!(

@@ -482,9 +482,9 @@ fn answers(
     // Without the file, the first document only lacks its comments.
     let file = config.file.as_ref().filter(|path| path.is_file());
     let text = file.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
-    Answers::new(config, identity, view, replicas.views.clone(), chain)
-        .with_written_chain(&config.chain, &text)
-        .with_timing(config.timing())
+    let mut answers = Answers::new(config, identity, view, replicas.views.clone(), chain);
+    answers.state.alerts = replicas.alerts.clone();
+    answers.with_written_chain(&config.chain, &text).with_timing(config.timing())
 }
 
 /// Starts the store half, which takes over the listener of `server`.

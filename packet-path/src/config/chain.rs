@@ -370,6 +370,9 @@ pub struct FirewallConfig {
     /// Whether nodes report the domains of all flows from inside, and drop none for its domain.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub learn_domains: bool,
+    /// Whether owners write an EVE event for each flow that ends.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub log_flows: bool,
     /// The version of the rules. Increase it with every change of them.
     #[serde(default)]
     pub rule_epoch: u64,

@@ -273,6 +273,9 @@ fn firewall(old: Option<&FirewallConfig>, new: Option<&FirewallConfig>, lines: &
     if old.is_some_and(|it| it.count_rules) != new.is_some_and(|it| it.count_rules) {
         lines.push("firewall: `count_rules` changes no verdict".to_owned());
     }
+    if old.is_some_and(|it| it.log_flows) != new.is_some_and(|it| it.log_flows) {
+        lines.push("firewall: `log_flows` also applies to open flows".to_owned());
+    }
     match [old, new].map(|it| it.is_some_and(|it| it.learn_domains)) {
         [false, true] => lines.push("WARNING: with `learn_domains` all domains pass".to_owned()),
         [true, false] => lines.push("firewall: rules with `domain` now drop".to_owned()),

@@ -1,9 +1,9 @@
 //! Firewall rules with `domain`.
 
-use crate::messages::*;
 use crate::signatures::scattered;
 use crate::talks::{BAD, GOOD, SERVER, Talk};
 use crate::{Dice, Gateway};
+use nearstate_inspect::samples::*;
 use nearstate_packet_path::Event;
 use nearstate_packet_path::config::cluster_document::ClusterDocument;
 use nearstate_packet_path::extension::{Fate, TestCluster};
@@ -154,7 +154,10 @@ fn a_resolved_domain_passes_only_to_the_addresses_of_its_answers() {
 fn learning_drops_nothing_and_reports_what_the_rules_would_do() {
     let mut gateway = gateway(ALLOW_LIST, "firewall.learn_domains = true");
     assert!([GOOD, BAD].iter().all(|name| gateway.passes(&Talk::quic(name, 0))));
-    let [good, bad] = &gateway.events()[..] else { panic!("two events") };
+    let mut events = gateway.events();
+    events.sort_by_key(|it| it["src_port"].as_u64());
+    events.dedup_by_key(|it| it["event_id"].clone());
+    let [good, bad] = &events[..] else { panic!("{events:?}") };
     assert!(good["quic"]["sni"] == GOOD && good["firewall"]["rule"] == "web", "{good}");
     assert!(bad["quic"]["sni"] == BAD && bad["firewall"]["would_block"] == true, "{bad}");
     assert_eq!(gateway.allowed(), self::gateway("", "").allowed());
@@ -214,7 +217,8 @@ fn a_removed_domain_becomes_an_exception_of_its_wildcard() {
 /// A fuzzer cannot change the frames of QUIC, because they are sealed.
 #[test]
 fn changed_frames_of_quic_give_the_same_result_at_any_nodes() {
-    let keys = r#"ips.rules = ['alert quic any any -> any any (ja3.string; content:","; ja4.hash; content:"q"; sid:1;)']"#;
+    let keys = "ips.rules = ['alert quic any any -> any any \
+        (ja3.string; content:\",\"; ja4.hash; content:\"q\"; sid:1;)']";
     let mut gateways = [1, 2].map(|seed| Gateway { dice: Dice(seed), ..gateway(DENY_LIST, keys) });
     let dice = &mut Dice(3);
     let hello = hello(&[BAD], 0);

@@ -1,7 +1,6 @@
 //! Policies decide on whole conversations, with a random node for each packet and with kills.
 
 mod domains;
-mod messages;
 mod signatures;
 mod suricata;
 mod talks;
@@ -28,12 +27,14 @@ struct Gateway {
     dice: Dice,
     /// The port of the last client.
     port: u16,
+    /// Those that the nodes had written before a kill.
+    written: Vec<nearstate_inspect::Alert>,
 }
 
 impl Gateway {
     fn new(chain: &str) -> Self {
         let cluster = TestCluster::new(&format!("[chain]\n{chain}\n")).unwrap();
-        Self { cluster, dice: Dice(1), port: 40_000 }
+        Self { cluster, dice: Dice(1), port: 40_000, written: Vec::new() }
     }
 
     fn with_ips(rules: &str, keys: &str) -> Self {
@@ -46,6 +47,7 @@ impl Gateway {
 
     fn send(&mut self, side: Side, frame: &[u8]) -> Fate {
         if self.dice.below(KILL_ONE_OF) == 0 {
+            self.written.extend(self.cluster.take_alerts());
             self.cluster.kill(self.dice.below(TestCluster::NODES));
         }
         self.cluster.send(self.dice.below(TestCluster::NODES), side, frame)

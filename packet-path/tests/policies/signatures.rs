@@ -1,8 +1,8 @@
 //! Policies in Suricata's syntax.
 
 use crate::Gateway;
-use crate::messages::*;
 use crate::talks::{BAD, GOOD, Talk, ordinary};
+use nearstate_inspect::samples::*;
 use nearstate_packet_path::extension::Fate;
 use nearstate_packet_path::packet::headers::tcp::flags::{ACK, SYN};
 use nearstate_placement::Side;
@@ -55,7 +55,7 @@ impl Gateway {
     }
 
     pub(crate) fn events(&mut self) -> Vec<Value> {
-        let all = self.cluster.take_alerts().into_iter();
+        let all = self.written.drain(..).chain(self.cluster.take_alerts());
         all.map(|it| it.to_eve(std::time::UNIX_EPOCH, None).parse().unwrap()).collect()
     }
 }
@@ -154,7 +154,8 @@ fn http2_names_an_earlier_host_long_after_the_stream_has_lost_it() {
 
 #[test]
 fn an_xbit_holds_at_all_nodes_until_it_expires_or_is_cleared() {
-    let rules = "drop dns OUT (dns.query; NAME; xbits:isnotset,a,track ip_src; xbits:set,a,track ip_src,expire 9;)
+    let rules = "drop dns OUT (dns.query; NAME; xbits:isnotset,a,track ip_src; \
+        xbits:set,a,track ip_src,expire 9;)
         drop tls OUT (ssl_state:client_hello; xbits:isset,a,track ip_src;)
         alert http OUT (http.host; NAME; xbits:unset,a,track ip_src;)";
     let mut gateway = Gateway::with_ips(rules, "");

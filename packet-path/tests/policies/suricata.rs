@@ -10,7 +10,8 @@ use std::process::Command;
 
 const SETTINGS: &str = "
 outputs:
-  - eve-log: {enabled: yes, community-id: true, types: [{tls: {extended: yes, ja4: on}}, {drop: {flows: all}}]}
+  - eve-log: {enabled: yes, community-id: true,
+      types: [{tls: {extended: yes, ja4: on}}, {drop: {flows: all}}]}
 stream: {inline: yes, memcap: 64mb, prealloc-sessions: 64, reassembly: {depth: 1mb}}
 flow: {hash-size: 256, prealloc: 128}
 mpm-algo: ac

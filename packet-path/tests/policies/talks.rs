@@ -1,7 +1,7 @@
 //! Ordinary conversations, and how far they get through a gateway.
 
-use crate::messages::*;
 use core::net::IpAddr;
+use nearstate_inspect::samples::*;
 use nearstate_packet_path::packet::PacketBuilder;
 use nearstate_packet_path::packet::headers::tcp::flags::{ACK, SYN};
 use nearstate_placement::Side;

@@ -7,6 +7,7 @@ mod balancer;
 mod branches;
 mod connections;
 mod coverage;
+mod domains;
 mod feeds;
 mod ftp;
 mod guards;
@@ -32,6 +33,7 @@ use nearstate_store::{Entry, Key};
 const SCENARIOS: &[FunctionScenario] = &[
     FunctionScenario::of::<branches::Branched>("branches"),
     FunctionScenario::of::<connections::Short<false>>("connections"),
+    FunctionScenario::of::<domains::Visits>("domains"),
     FunctionScenario::of::<feeds::Fed>("feeds"),
     FunctionScenario::of::<ftp::Transfers>("ftp"),
     FunctionScenario::of::<signatures::Inspected>("ips"),

@@ -29,8 +29,8 @@
 use super::FlowMachine;
 use super::pool_check::{PoolLeak, PoolReport, pool_check};
 use super::upkeep::{
-    CELLS_AT_ONCE, EXPIRIES_MAX, Ending, EntryRules, EntryTimer, Expiry, PlainRules, SoftTerms,
-    TALLY_PASSES, TIMERS_AT_ONCE, Upkeep, UpkeepClock,
+    CELLS_AT_ONCE, EXPIRIES_MAX, EndWatcher, Ending, EntryRules, EntryTimer, Expiry, PlainRules,
+    SoftTerms, TALLY_PASSES, TIMERS_AT_ONCE, Upkeep, UpkeepClock,
 };
 use crate::limits::SEEN_NOTES_MAX;
 use crate::table::lifetimes::Life;
@@ -53,6 +53,7 @@ struct Scan {
 #[derive(Debug)]
 pub(crate) struct UpkeepState {
     rules: Arc<dyn EntryRules>,
+    watcher: Option<Arc<dyn EndWatcher>>,
     soft: SoftTerms,
     /// The term in which this node owns the shard, and the shard's time at the start of that
     /// ownership.
@@ -65,6 +66,7 @@ impl Default for UpkeepState {
     fn default() -> Self {
         Self {
             rules: Arc::new(PlainRules),
+            watcher: None,
             soft: SoftTerms::default(),
             ownership: None,
             scan: Scan::default(),
@@ -113,6 +115,17 @@ impl FlowMachine {
     pub fn with_rules(mut self, rules: Arc<dyn EntryRules>) -> Self {
         self.upkeep_state.rules = rules;
         self
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_end_watcher(mut self, watcher: Arc<dyn EndWatcher>) -> Self {
+        self.upkeep_state.watcher = Some(watcher);
+        self
+    }
+
+    fn watcher_of(&self, key: &Key) -> Option<&dyn EndWatcher> {
+        self.upkeep_state.watcher.as_deref().filter(|it| it.watches(key))
     }
 
     /// Sets the terms for soft state. All replicas should use the same.
@@ -220,7 +233,12 @@ impl FlowMachine {
         work.steps += turned.steps;
         work.is_more |= turned.is_more;
         for (key, entry) in due.drain(..) {
-            work.expiries.extend(self.expiry(known, &key, &entry));
+            let Some(expiry) = self.expiry(known, &key, &entry) else { continue };
+            work.expiries.push(expiry);
+            if let Some(watcher) = self.watcher_of(&key) {
+                let timer = self.entry_timer(&key, known.clock.time_ms, known.clock.now);
+                watcher.on_end(&key, &entry, timer.map(|it| it.idle_ms));
+            }
         }
         self.upkeep_state.due = due;
     }
@@ -262,6 +280,7 @@ impl FlowMachine {
         let mut ending = Ending::default();
         let slot = entry.slot;
         rules.end(key, &entry, &mut ending);
+        self.watcher_of(key).inspect(|it| it.on_end(key, &entry, None));
         let Ending { partners, mut writes, .. } = ending;
         let mut expiry =
             Expiry { slot, conditions: [].into_iter().collect(), writes: writes.clone() };

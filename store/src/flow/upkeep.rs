@@ -194,6 +194,15 @@ pub trait EntryRules: Send + Sync + fmt::Debug {
     fn port(&self, key: &Key, entry: &Entry) -> Option<PoolPort>;
 }
 
+/// Learns of each entry for which an owner proposes the end. A proposal may fail, or be repeated.
+#[doc(hidden)]
+pub trait EndWatcher: Send + Sync + fmt::Debug {
+    fn watches(&self, key: &Key) -> bool;
+
+    /// Must not block. `idle_ms` is `None` if an operator ends the entry.
+    fn on_end(&self, key: &Key, entry: &Entry, idle_ms: Option<u64>);
+}
+
 /// Rules for entries that end alone and use no ports.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PlainRules;

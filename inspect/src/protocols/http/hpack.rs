@@ -99,7 +99,7 @@ impl Table<'_> {
     }
 }
 
-/// Reads a number whose first byte has so many bits of it (section 5.1).
+/// Reads a number that has so many bits in its first byte (section 5.1).
 fn integer(block: &mut Reader<'_>, bits: u32) -> Option<usize> {
     let full = (1 << bits) - 1;
     let mut number = block.number(1)? & full;

@@ -63,11 +63,11 @@ struct Parts {
     lines: Vec<u8>,
 }
 
-/// Appends a text, in which no `forbidden` byte can end its line or word.
+/// Appends a text, in which no `forbidden` byte can end its line or word. No domain has a `^`.
 fn append_safely(out: &mut Vec<u8>, text: &[u8], forbidden: fn(&u8) -> bool) {
     let start = out.len();
     append(out, text);
-    out[start..].iter_mut().filter(|byte| forbidden(byte)).for_each(|byte| *byte = b'_');
+    out[start..].iter_mut().filter(|byte| forbidden(byte)).for_each(|byte| *byte = b'^');
 }
 
 impl Parts {

@@ -1,4 +1,4 @@
-//! Opens the Initial packets of a client, whose keys anyone can derive (RFC 9001 section 5).
+//! Opens the Initial packets of a client. Their keys are public (RFC 9001 section 5).
 
 use crate::protocols::limits::append;
 use crate::protocols::reader::Reader;

@@ -5,6 +5,7 @@ mod balancer;
 mod bgp;
 mod changes;
 mod connections;
+mod domains;
 mod dying_backend;
 pub(crate) mod edge;
 mod elasticity;
@@ -82,6 +83,8 @@ pub enum Experiment {
     Connections,
     /// Compare failover, checks and rates of the balancer with those of haproxy and keepalived
     Balancer,
+    /// Test an allow list of domains with real clients, and compare its rates with Suricata's
+    Domains,
 }
 
 /// Options of an experiment.
@@ -119,6 +122,7 @@ impl Experiment {
             Self::EdgeSpeed => edge::run(lab, options, edge::speed::run),
             Self::Changes => changes::run(lab, options),
             Self::Connections => connections::run(lab, options),
+            Self::Domains => domains::run(lab, options),
             Self::Elasticity => elasticity::run(lab, options),
             Self::Feedback => feedback::run(lab, options),
             Self::Filtering => filtering::run(lab, options),

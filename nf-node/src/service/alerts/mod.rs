@@ -5,6 +5,7 @@
 
 mod domains;
 mod file;
+pub(crate) mod flows;
 pub(crate) mod recent;
 pub(crate) mod signatures;
 mod spool;
@@ -26,6 +27,7 @@ const TARGET: &str = "nearstate::alerts";
 pub(crate) struct AlertState {
     recent: Mutex<Recent>,
     domains: Mutex<SeenDomains>,
+    pub(crate) flows: Arc<flows::EndedFlows>,
     pub(crate) spool: Spool,
     signatures: Mutex<Option<Arc<Signatures>>>,
 }

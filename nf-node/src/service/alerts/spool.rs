@@ -49,12 +49,16 @@ fn count(lines: &[u8]) -> u64 {
 }
 
 impl Spool {
+    pub(crate) fn count_lost(&self, lines: u64) {
+        lock(&self.state).status.lost += lines;
+    }
+
     pub(crate) fn status(&self) -> SpoolStatus {
         lock(&self.state).status
     }
 
     /// Adds whole lines. Returns once they are written, the file is failing, or the node ends.
-    pub(super) fn write(&self, lines: &[u8]) {
+    pub(crate) fn write(&self, lines: &[u8]) {
         let mut state = lock(&self.state);
         if state.status.is_failing && state.waiting_bytes + lines.len() > BACKLOG_BYTES_MAX {
             state.status.lost += count(lines);

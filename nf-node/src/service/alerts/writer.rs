@@ -88,7 +88,11 @@ impl AlertWriter {
 
     /// Starts the threads if this chain needs them and they do not run yet.
     pub(crate) fn serve(&mut self, chain: &ChainConfig) -> io::Result<()> {
-        if is_listed(chain) || chain.may_read_domains() { self.start() } else { Ok(()) }
+        if is_listed(chain) || chain.may_read_domains() || chain.logs_flows() {
+            self.start()
+        } else {
+            Ok(())
+        }
     }
 
     fn start(&mut self) -> io::Result<()> {

@@ -8,6 +8,7 @@ mod domains;
 mod edge;
 mod feedback;
 mod feeds;
+mod flow_log;
 mod kernel_path;
 mod meter;
 pub(crate) mod nat;
@@ -35,6 +36,7 @@ pub(crate) fn all(config: &NodeConfig) -> Vec<Box<dyn Feature>> {
         Box::new(feedback::FeedbackLoop::default()),
         Box::new(edge::Edge),
         Box::new(domains::Domains),
+        Box::new(flow_log::FlowLog),
         Box::new(meter::Meter),
         Box::new(alerts::Alerts),
         Box::new(kernel_path::KernelPath),

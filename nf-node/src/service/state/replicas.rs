@@ -9,6 +9,7 @@ use super::system_view::SystemView;
 use crate::chain::Chain;
 use crate::config::node::NodeConfig;
 use crate::pipe::flow_cache_bytes;
+use crate::service::alerts::AlertState;
 use crate::state::cluster::LocalShard;
 use nearstate_placement::Map;
 use nearstate_placement::system::settings::Settings;
@@ -58,6 +59,8 @@ pub(crate) struct Replicas {
     pub(crate) setups: Vec<ShardSetup>,
     /// Views for pipes. The system shard has none.
     pub(crate) views: Vec<Option<LocalShard>>,
+    /// Learns of the flows that these machines end.
+    pub(crate) alerts: Arc<AlertState>,
 }
 
 impl Replicas {
@@ -92,6 +95,7 @@ impl Replicas {
                     .with_routing_log(view.routing_log()),
             )],
             views: vec![None],
+            alerts: Arc::default(),
         };
         for number in 1..=shape.shards {
             let shard = ShardId(number);
@@ -118,7 +122,8 @@ impl Replicas {
             let reader = table.reader();
             let lease = Arc::new(LeaseCell::exported(export));
             let generation = table.generation_cell();
-            let machine = flow_machine(table, shard, founding);
+            let machine = flow_machine(table, shard, founding)
+                .with_end_watcher(replicas.alerts.flows.clone());
             replicas.setups.push(ShardSetup {
                 id: shard,
                 machine: Box::new(machine),

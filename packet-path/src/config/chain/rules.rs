@@ -20,6 +20,11 @@ impl ChainConfig {
         })
     }
 
+    #[doc(hidden)]
+    pub fn logs_flows(&self) -> bool {
+        self.firewall.as_ref().is_some_and(|it| it.log_flows)
+    }
+
     /// Builds the firewall's rules: those of `rules`, and then those of `rules_file`.
     ///
     /// # Errors

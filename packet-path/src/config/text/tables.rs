@@ -197,6 +197,7 @@ pub const CHAIN_TABLES: &[Table] = &[
             "rules_file",
             "count_rules",
             "learn_domains",
+            "log_flows",
             "rule_epoch",
             "adopts_open_flows",
             "check_handshake",

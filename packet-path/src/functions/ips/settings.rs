@@ -107,6 +107,7 @@ fn logged<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Application>, D::Err
         "quic" => Ok(Application::Quic),
         "http" => Ok(Application::Http),
         "dns" => Ok(Application::Dns),
+        "flow" => Err(de::Error::custom("for flows, set `log_flows = true` in [chain.firewall]")),
         _ => Err(de::Error::unknown_variant(&name, &["tls", "quic", "http", "dns"])),
     };
     Vec::deserialize(from)?.into_iter().map(named).collect()

@@ -43,8 +43,8 @@ impl Mark {
             .is_some_and(|it| it.value.0[0] & self.both() == self.both()))
     }
 
-    /// Whether a flow is released. A write that the firewall has requested keeps the mark, unless it
-    /// begins another connection.
+    /// Whether a flow is released. A write that the firewall has requested keeps the mark,
+    /// unless it begins another connection.
     pub(super) fn is_set(
         self,
         call: &mut Call<'_>,
@@ -68,8 +68,8 @@ impl Mark {
         Ok(true)
     }
 
-    /// Requests the mark in the place of the flow's own entry. Returns `None` if the firewall has no
-    /// entry without the mark.
+    /// Requests the mark in the place of the flow's own entry. Returns `None` if the firewall
+    /// has no entry without the mark.
     pub(super) fn set(
         self,
         call: &mut Call<'_>,
@@ -92,8 +92,8 @@ impl Mark {
         }))
     }
 
-    /// Gives a marked flow its own entry back, when a SYN comes that the firewall takes for a part of
-    /// the old connection. That entry notices if the SYN is answered.
+    /// Gives a marked flow its own entry back, when a SYN comes that the firewall takes for
+    /// a part of the old connection. That entry notices if the SYN is answered.
     pub(super) fn withdraw(
         self,
         call: &mut Call<'_>,

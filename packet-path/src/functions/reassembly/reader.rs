@@ -122,7 +122,7 @@ pub trait StreamReader: Debug + Send + Sync + RefUnwindSafe + 'static {
         Interest::More
     }
 
-    /// Whether the reader wants the packet's flow, whose entry would have this key.
+    /// Whether the reader wants the packet's flow. Its entry would have this key.
     #[doc(hidden)]
     fn follows(&self, _call: &mut Call<'_>, _key: Key) -> Result<bool, Halt> {
         Ok(true)

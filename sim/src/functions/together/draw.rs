@@ -68,8 +68,8 @@ impl Draw {
         let mut draws = |of: u64| dice.below(of) > 0 || is_complete;
         let mut functions: Vec<&str> = Vec::new();
         let mut parts = Vec::new();
-        // The NAT's `mapping` alone decides on this part.
-        for definition in definitions().filter(|it| it.name != "adopted") {
+        // The NAT's `mapping` alone decides on the first part. The second needs names.
+        for definition in definitions().filter(|it| !["adopted", "domains"].contains(&it.name)) {
             if draws(if definition.name == "firewall" { 5 } else { 2 }) {
                 let list = if definition.whole.is_some() { &mut parts } else { &mut functions };
                 list.push(definition.name);

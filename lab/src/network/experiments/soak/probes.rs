@@ -21,6 +21,7 @@ use std::time::Duration;
 
 /// The payload before the number of the attempt. A signature matches it.
 const PAYLOAD: &str = "forbidden ";
+const REQUEST: &str = "GET / HTTP/1.1\r\nHost: unlisted.test\r\n\r\n";
 /// The time between two attempts of a probe.
 const PAUSE: Duration = Duration::from_secs(2);
 /// The timeouts of a handshake that the settings deny, and of one that they allow.
@@ -42,6 +43,8 @@ pub(super) struct Probe {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Protocol {
     Tcp,
+    /// TCP with a request before the payload.
+    Http,
     Udp,
 }
 
@@ -54,7 +57,9 @@ impl Receiver {
     fn open(lab: &Lab, probe: &Probe) -> Result<Self, LabError> {
         let path = probe.path;
         match probe.protocol {
-            Protocol::Tcp => Ok(Self::Tcp { listener: path.listen(lab)?, accepted: [].into() }),
+            Protocol::Tcp | Protocol::Http => {
+                Ok(Self::Tcp { listener: path.listen(lab)?, accepted: [].into() })
+            }
             Protocol::Udp => lab.at(path.to, || {
                 let socket = UdpSocket::bind(path.server())?;
                 socket.set_nonblocking(true).map(|()| Self::Udp(socket))
@@ -83,7 +88,7 @@ impl Receiver {
             }
         }
         let number =
-            |bytes: &Vec<u8>| str::from_utf8(bytes).ok()?.strip_prefix(PAYLOAD)?.parse().ok();
+            |bytes: &Vec<u8>| str::from_utf8(bytes).ok()?.split_once(PAYLOAD)?.1.parse().ok();
         payloads.iter().filter_map(number).collect()
     }
 }
@@ -101,7 +106,8 @@ struct Ends {
 impl Ends {
     fn send(&mut self, lab: &Lab) -> Result<(), LabError> {
         let path = self.probe.path;
-        let payload = format!("{PAYLOAD}{}", self.next_attempt);
+        let head = if let Protocol::Http = self.probe.protocol { REQUEST } else { "" };
+        let payload = format!("{head}{PAYLOAD}{}", self.next_attempt);
         let port = (FIRST_PORT + self.next_attempt % PORTS) as u16;
         self.next_attempt += 1;
         if let Protocol::Udp = self.probe.protocol {

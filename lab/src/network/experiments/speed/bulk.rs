@@ -14,7 +14,7 @@ use rustix::mount::{self, FsMountFlags, FsOpenFlags, MountAttrFlags};
 use rustix::net::sockopt::{Timeout, set_socket_linger, set_socket_timeout, set_tcp_congestion};
 use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType};
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -31,8 +31,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait of a download before it checks for the end of the measurement.
 const WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 
-/// Measures the bytes of payload per second that reach the clients.
-pub(super) fn measure(lab: &Lab, route: Route, time: Duration) -> Result<Reading, LabError> {
+/// Measures the bytes of payload per second that reach the clients. Client and server first
+/// exchange their `hellos`.
+pub(crate) fn measure(
+    lab: &Lab,
+    route: Route,
+    hellos: &[Vec<u8>; 2],
+    time: Duration,
+) -> Result<Reading, LabError> {
     let listener = lab.at(route.server_host(), || {
         let listener = TcpListener::bind((route.server_address(), 0))?;
         set_tcp_congestion(&listener, CONGESTION_CONTROL)?;
@@ -41,7 +47,7 @@ pub(super) fn measure(lab: &Lab, route: Route, time: Duration) -> Result<Reading
     })?;
     let open = |number| {
         let from = format!("{}:0", route.client_address(lab, number)).parse().expect("an address");
-        lab.at(route.client_host(), || Download::open(from, &listener))
+        lab.at(route.client_host(), || Download::open(from, &listener, hellos))
     };
     let downloads = (0..DOWNLOADS).map(open).collect::<Result<Vec<_>, _>>()?;
     let received = &AtomicU64::new(0);
@@ -60,7 +66,7 @@ struct Download {
 }
 
 impl Download {
-    fn open(from: SocketAddr, listener: &TcpListener) -> io::Result<Self> {
+    fn open(from: SocketAddr, listener: &TcpListener, hellos: &[Vec<u8>; 2]) -> io::Result<Self> {
         let flags = SocketFlags::CLOEXEC;
         let client =
             rustix::net::socket_with(AddressFamily::INET, SocketType::STREAM, flags, None)?;
@@ -69,6 +75,13 @@ impl Download {
         rustix::net::connect(&client, &listener.local_addr()?)?;
         let client = TcpStream::from(client);
         let (server, _) = listener.accept()?;
+        for (hello, [mut from, mut to]) in
+            hellos.iter().zip([[&client, &server], [&server, &client]])
+        {
+            to.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+            from.write_all(hello)?;
+            to.read_exact(&mut hello.clone())?;
+        }
         for end in [&client, &server] {
             end.set_nonblocking(true)?;
             // Closing resets the connection, so that its data does not reach the next measurement.

@@ -4,11 +4,11 @@
 //! little as they can, the systems take turns in several rounds, and the report has medians. Each
 //! system is compared with nftables on the same [`Route`].
 
-mod bulk;
+pub(super) mod bulk;
 pub(super) mod datagrams;
 pub(super) mod meter;
 mod report;
-mod route;
+pub(super) mod route;
 
 use super::Options;
 use super::ways::{self, Figure, Measured, RemoteMode, Spread, Target, Variant};
@@ -66,7 +66,7 @@ impl Load {
             return datagrams::measure(lab, route, time);
         }
         lab.set_long_frames(self == Self::TcpLongFrames)?;
-        bulk::measure(lab, route, time)
+        bulk::measure(lab, route, &Default::default(), time)
     }
 }
 

@@ -10,7 +10,7 @@ use crate::network::namespaces::Lab;
 
 /// What is on the path beside the system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Route {
+pub(crate) enum Route {
     /// Nothing: client, gateway and server are joined by two veth pairs.
     Direct,
     /// A router on each side, which a cluster needs to spread the packets over its nodes.

@@ -28,7 +28,7 @@ pub(super) const ANSWER: State =
             format!("DNS {has} given {} for a domain", key.ends().1.address)
         });
 
-/// Stands for a domain. Nobody can find two with the same one.
+/// Stands for a domain. The hash resists collisions.
 pub(super) type DomainId = [u8; 16];
 
 pub(super) fn id_of(domain: &Domain) -> DomainId {

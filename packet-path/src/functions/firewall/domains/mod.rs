@@ -92,9 +92,9 @@ struct Domains {
     stage: RuleOutcomes,
     learns: bool,
     rule_epoch: u64,
-    /// The domains whose answers matter.
+    /// The domains of rules with `resolved`.
     resolved: Vec<DomainTest>,
-    /// The rules as events describe them, and the same for an allowed and a denied flow without one.
+    /// The rules as events describe them, and the same for flows without a rule.
     infos: Vec<Arc<RuleInfo>>,
     defaults: [Arc<RuleInfo>; 2],
     denied: Reason,

@@ -11,6 +11,7 @@
 //! | 203.0.113.0 to .11; .12 | NAT; NAT64 |
 //! | 203.0.113.16; .18; .24 to .29 | services; forwards; tenants |
 
+mod domains;
 pub(super) mod feeds;
 
 use super::clients::{Client, Output};
@@ -85,6 +86,7 @@ pub(super) const FEATURES: &[Feature] = &[
     SHORT_CONNECTIONS,
     feeds::FEEDS,
     feeds::POOL,
+    domains::DOMAINS,
 ];
 
 const fn path(from: Host, source: &'static str, to: Host, destination: &'static str) -> Path {
