@@ -7,6 +7,8 @@ use crate::seal;
 use arrayvec::ArrayVec;
 use core::net::SocketAddr;
 use core::ops::Range;
+use nearstate_inspect::domains::{Claim, DomainFinder, DomainState, Sighting};
+use nearstate_inspect::samples;
 use nearstate_inspect::{
     Arrival, CONTEXT_BYTES, Direction, Engine, FlowState, Header, Match, Packet, RuleFile, RuleSet,
     Scratch, Stream, Variables,
@@ -40,6 +42,9 @@ alert http any any -> any any (flowbits:isset,asked; http.stat_code; content:"20
 alert dns any any -> any any (dns.query; content:"word"; bsize:>4; sid:17;)
 alert tls any any -> any any (tls.sni; content:"word"; sid:18;)
 alert ssh any any -> any any (content:"word"; sid:19;)
+alert tls any any -> any any (ssl_state:client_hello; ja3.string; content:","; ja4.hash; \
+  content:"t"; flowint:hellos,+,1; xbits:set,a,track ip_src,expire 9; sid:20;)
+alert quic any any -> any any (quic.sni; content:"word"; bypass; sid:21;)
 "#;
 
 pub(crate) const SIGNATURES: Target = Target {
@@ -89,7 +94,31 @@ const HELLO: &[u8] = b"\x16\x03\x01\0\x41\x01\0\0\x3d\x03\x03thirty-two bytes th
 const NEW_KEYS: &[u8] = b"\0\0\0\x0c\x0a\x15\0\0\0\0\0\0\0\0\0\0";
 
 fn conversations() -> Vec<(&'static str, Vec<u8>)> {
+    let requests = [samples::get2(1, Some("word.test"), "/"), samples::get2(3, None, "/word")];
+    let answer = samples::answer("word.test", [192, 0, 2, 1]);
     vec![
+        (
+            "dns-answer",
+            turns(&[
+                (DATAGRAM | ON_PORT_53, QUERY),
+                (DATAGRAM | ON_PORT_53 | FROM_SERVER, &answer),
+            ]),
+        ),
+        (
+            "hellos",
+            turns(&[
+                (0, &samples::records(22, &samples::hello(&["word.test"], 0))),
+                (FROM_SERVER, &samples::server_hello()),
+            ]),
+        ),
+        (
+            "http2",
+            turns(&[
+                (0, &samples::preface()),
+                (0x70, &requests.concat()),
+                (0, &samples::frame(0, 1, 3, b"word")),
+            ]),
+        ),
         ("chunked", turns(&[(0x70, GET), (0x30 | FROM_SERVER, CHUNKED)])),
         ("compressed", turns(&[(0, GET), (0x50 | FROM_SERVER | ENDS, COMPRESSED)])),
         ("dns-tcp", turns(&[(ON_PORT_53, b"\0\x1b"), (0x90 | ON_PORT_53, QUERY)])),
@@ -132,12 +161,46 @@ struct Flow<'a> {
     /// The first state, and the one after each packet.
     states: Vec<FlowState>,
     matches: Vec<Match>,
+    notes: Vec<u8>,
+    firewall: Firewall,
+}
+
+/// The reader of domains beside the engine.
+#[derive(Default)]
+struct Firewall {
+    finder: DomainFinder,
+    state: DomainState,
+    notes: Vec<u8>,
+    claims: Vec<Claim>,
+}
+
+impl Firewall {
+    fn read(&mut self, packet: &Packet<'_>, stream: Option<(&Arrival, &mut dyn Stream)>) {
+        let Self { finder, state, notes, claims } = self;
+        finder.notes().load(notes);
+        finder.read(state, packet, stream, &mut |sighting| {
+            if let Sighting::Claim(claim) = sighting {
+                claims.push(*claim);
+            }
+        });
+        finder.notes().changed().inspect(|new| *notes = new.to_vec());
+        assert_eq!(DomainState::decode(&state.encode()).as_ref(), Some(&*state));
+    }
 }
 
 impl<'a> Flow<'a> {
     fn new(engine: &'a Engine, state: FlowState, caches: Caches) -> Self {
-        let (streams, matches) = Default::default();
-        Self { engine, scratch: engine.scratch(), caches, streams, states: vec![state], matches }
+        let (streams, matches, notes, firewall) = Default::default();
+        Self {
+            engine,
+            scratch: engine.scratch(),
+            caches,
+            streams,
+            states: vec![state],
+            matches,
+            notes,
+            firewall,
+        }
     }
 
     fn hear(mut self, mut conversation: &[u8]) -> Self {
@@ -163,6 +226,7 @@ impl<'a> Flow<'a> {
         }
         let mut state = self.states[number - 1].clone();
         let packet = packet(control, payload);
+        self.scratch.notes().load(&self.notes);
         if control & DATAGRAM == 0 {
             let bytes = &mut self.streams[packet.direction as usize];
             let start = bytes.len() as u64;
@@ -178,9 +242,15 @@ impl<'a> Flow<'a> {
             let mut checked = Checked { bytes: &bytes[..], run: arrival.run.clone() };
             let stream: &mut dyn Stream = &mut checked;
             self.engine.inspect(&mut self.scratch, &mut state, &packet, Some((&arrival, stream)));
+            let kept_from = self.firewall.state.keep_from(packet.direction);
+            arrival.run.start = kept_from.map_or(context, |it| it.min(context));
+            checked.run = arrival.run.clone();
+            self.firewall.read(&packet, Some((&arrival, &mut checked)));
         } else {
             self.engine.inspect(&mut self.scratch, &mut state, &packet, None);
+            self.firewall.read(&packet, None);
         }
+        self.scratch.notes().changed().inspect(|new| self.notes = new.to_vec());
         assert_eq!(FlowState::decode(&encoded(&state)).as_ref(), Some(&state));
         self.states.push(state);
         self.matches.extend_from_slice(self.scratch.matches());
@@ -226,6 +296,7 @@ fn read_conversation(bytes: &[u8]) -> bool {
         .map(|caches| Flow::new(&ENGINE, FlowState::default(), caches).hear(bytes));
     assert_eq!(warm.states, cold.states);
     assert_eq!(warm.matches, cold.matches);
+    assert_eq!(warm.firewall.claims, cold.firewall.claims);
     warm.states.iter().any(|state| state.application().is_some())
 }
 

@@ -101,7 +101,7 @@ const SIGNATURES: &[(Application, Proof, Probe)] = &[
     (Application::Dns, Proof::Anywhere, |bytes, packet| {
         if has_port(packet, 53) { dns::probe_stream(bytes) } else { Answer::No }
     }),
-    (Application::Http2, Proof::AtStart, |bytes, _| begins(bytes, "PRI * HTTP/2.0")),
+    (Application::Http2, Proof::AtStart, |bytes, _| begins(bytes, http::version2::PREFACE_LINE)),
     (Application::Sip, Proof::Anywhere, |bytes, _| sip(bytes)),
     (Application::Http, Proof::Anywhere, |bytes, _| begins_any(bytes, &["HTTP/1.", "HTTP/0.9"])),
     (Application::Http, Proof::AtStart, |bytes, _| http::known_method(bytes.trim_ascii_start())),
@@ -171,7 +171,9 @@ fn is_hello(bytes: &[u8]) -> bool {
 /// Tests for a request line with any method.
 fn request(bytes: &[u8]) -> Answer {
     let is_request = |line: &[u8]| {
-        has(line, " HTTP/1.") || (line.len() == PROBE_BYTES_MAX && has(&line[..40], " /"))
+        has(line, " HTTP/1.")
+            || (line.len() == PROBE_BYTES_MAX
+                && [" /", "://"].iter().any(|it| has(&line[..40], it)))
     };
     line(bytes, http::any_method(bytes), is_request)
 }

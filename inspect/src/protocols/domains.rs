@@ -4,9 +4,10 @@
 //! `no_forbidden_domain_passes_in_any_pieces`.
 
 use super::context::Parser;
+use super::detect::{Answer, PROBE_BYTES_MAX};
 use super::limits::Limit;
 use super::message::{Content, bit};
-use super::{Message, Notes, ProtocolScratch, ProtocolState, UNKNOWN_BYTES, dns, quic};
+use super::{Message, Notes, ProtocolScratch, ProtocolState, dns, quic};
 use crate::buffer::{Application, Buffer};
 use crate::input::{Arrival, Direction, Packet, Stream};
 use arrayvec::{ArrayString, ArrayVec};
@@ -17,7 +18,8 @@ const FORMAT: u8 = 1;
 /// A flow has no domain once its server has sent more before one, or both ends more datagrams.
 const SERVER_BYTES_MAX: u64 = 256;
 const DATAGRAMS_MAX: u8 = 64;
-/// The same for a client. Its longest hello or head is shorter.
+const NEGOTIATION_DATAGRAMS_MAX: u8 = 6;
+/// The same for a client, and for an idle connection of HTTP/2. A hello or head is shorter.
 const CLIENT_BYTES_MAX: u64 = 160 << 10;
 /// The limits that may hide a name.
 const HIDING: [Limit; 4] = [Limit::Gap, Limit::HttpHead, Limit::HttpSyntax, Limit::TlsHello];
@@ -103,7 +105,7 @@ pub struct DomainState {
     is_named: bool,
     /// Whether no further claim can come in clear text.
     pub is_done: bool,
-    /// Those before the first claim.
+    /// Those before the first hello.
     datagrams: u8,
 }
 
@@ -160,7 +162,8 @@ impl DomainState {
         self.is_done |= (is_detected || is_one_way) && !has_names && !self.is_named;
         match direction {
             Direction::ToServer if has_names => bytes > CLIENT_BYTES_MAX,
-            Direction::ToServer => is_detected || bytes >= UNKNOWN_BYTES,
+            Direction::ToServer => is_detected || bytes >= PROBE_BYTES_MAX as u64,
+            Direction::ToClient if client.parser == Parser::Http2 => bytes > CLIENT_BYTES_MAX,
             Direction::ToClient => bytes > if has_names { SERVER_BYTES_MAX } else { 0 },
         }
     }
@@ -168,10 +171,17 @@ impl DomainState {
     fn review_datagram(&mut self, packet: &Packet<'_>) -> bool {
         let is_quic = self.application() == Some(Application::Quic);
         let is_of_client = packet.direction == Direction::ToServer && packet.is_established;
+        self.datagrams = self.datagrams.saturating_add((!self.is_named).into());
+        if !is_quic {
+            let may_negotiate = Answer::from(self.datagrams <= NEGOTIATION_DATAGRAMS_MAX);
+            let negotiates = quic::negotiates(packet.payload, packet.direction).min(may_negotiate);
+            self.is_done |= negotiates == Answer::No;
+            return negotiates != Answer::Yes;
+        }
+        let is_overdue = self.datagrams > DATAGRAMS_MAX;
         self.is_done |=
-            !is_quic || self.has_claim && is_of_client && quic::is_after_hellos(packet.payload);
-        self.datagrams = self.datagrams.saturating_add((!self.has_claim).into());
-        !is_quic || self.datagrams > DATAGRAMS_MAX
+            (self.is_named || is_overdue) && is_of_client && quic::is_after_hellos(packet.payload);
+        is_overdue
     }
 }
 
@@ -221,6 +231,9 @@ impl DomainFinder {
             }
             None if packet.header.protocol == 17 => {
                 protocol.on_datagram(&mut self.0, packet, &mut on_message);
+                if quic::is_cut(packet.payload) {
+                    self.0.limits.reach(Limit::TlsHello);
+                }
                 state.review_datagram(packet)
             }
             None => return,

@@ -180,6 +180,7 @@ impl ProtocolState {
         let earlier = (side.restart_bytes > 0 && !has_gap)
             .then(|| side.cursor.at + u64::from(side.restart_bytes));
         let restart = earlier.or(may_restart.then_some(ordered.start));
+        scratch.http.blocks.begin(ordered.end.saturating_sub(ordered.start));
         let input = Input::new(stream, arrival, restart);
         let mut context = Context { input, packet, shared: &mut self.shared, scratch, visit };
         side.run(&mut context);

@@ -121,7 +121,9 @@ fn show_hello(cursor: &Cursor, context: &mut Context<'_>) {
         }
     }
     let Some(hello) = Hello::parse(Reader(hello), None) else { return };
-    context.shared.greetings[side].get_or_insert(hello.greeting);
+    if !hello.asks_again {
+        context.shared.greetings[side].get_or_insert(hello.greeting);
+    }
     if have_greeted(context.shared.greetings) {
         context.shared.application = Some(Application::Tls);
     }

@@ -41,6 +41,8 @@ pub struct InspectSettings {
     pub midstream: Midstream,
     /// Inspected bytes of each direction; 0 for all. `None` is the default of a node.
     pub depth_bytes: Option<u32>,
+    /// Whether that depth ends the inspection of the whole flow.
+    pub(crate) depth_ends_flow: bool,
     /// Whether the inspection goes on after the handshake of TLS or SSH.
     pub inspects_encrypted: bool,
     /// Whether packets with a wrong checksum are left out.
@@ -68,6 +70,7 @@ impl InspectSettings {
             encrypted = encrypted
         };
         ips.extend(self.depth_bytes.map(|bytes| ("depth_bytes".to_owned(), bytes.into())));
+        ips.extend(self.depth_ends_flow.then(|| ("depth_ends".to_owned(), "flow".into())));
         let lists = self.side_files.iter().map(|(key, all)| (*key, texts(all)));
         let lists = lists.chain([("log", self.log.clone())]).filter(|(_, all)| !all.is_empty());
         ips.extend(lists.map(|(key, all)| (key.to_owned(), all.into())));

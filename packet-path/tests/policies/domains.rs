@@ -241,3 +241,61 @@ fn changed_frames_of_quic_give_the_same_result_at_any_nodes() {
         gateways.iter_mut().for_each(|it| drop(it.events()));
     }
 }
+
+#[test]
+fn retries_negotiations_and_upgrades_keep_their_names() {
+    for (rules, name) in [ALLOW_LIST, DENY_LIST].into_iter().flat_map(|it| [(it, GOOD), (it, BAD)])
+    {
+        let hello = hello(&[name], 0);
+        let half = |id, at: usize| {
+            initial([id; 2], at as u8, &crypto(at * 70, [&hello[..70], &hello[70..]][at]))
+        };
+        let mut negotiated = Talk::quic(name, 0);
+        negotiated.turns.splice(..0, [vec![vec![0xca; 1200]], vec![vec![0x80, 0, 0, 0, 0]]]);
+        let mut retried = Talk::quic(name, 0);
+        retried.turns.splice(
+            ..1,
+            [(1, 0), (2, 0), (1, 1), (2, 1)]
+                .into_iter()
+                .flat_map(|(id, at)| [vec![half(id, at)], vec![]]),
+        );
+        let post = format!(
+            "POST / HTTP/1.1\r\nHost: {GOOD}\r\nUpgrade: h2c\r\nContent-Length: 1\r\n\r\na"
+        );
+        let request = get2(3, Some(name), "/");
+        let query = format!("QUERY http://{name}/{} HTTP/1.1\r\n\r\n", "a".repeat(300));
+        let talks = [
+            negotiated,
+            retried,
+            Talk::tcp(
+                80,
+                &[post.as_bytes(), b"HTTP/1.1 101 OK\r\n\r\n", &preface(), b"", &request],
+            ),
+            Talk::tcp(80, &[&preface(), &frame(6, 1, 0, &[0; 8]).repeat(30), &request]),
+            Talk::tcp(80, &[query.as_bytes()]).in_segments(100),
+        ];
+        let mut gateway = gateway(rules, "");
+        assert_eq!(talks.map(|it| gateway.passes(&it)), [name == GOOD; 5], "{rules}");
+        let expanding = [preface(), request, frame(1, 5, 5, &[0xbe; 15_000])].concat();
+        let unclear = [
+            Talk::udp(443, vec![vec![half(1, 0)[..600].into()]]),
+            Talk::udp(443, vec![vec![half(1, 0), half(2, 0), half(3, 0)]]),
+            Talk::tcp(80, &[&expanding]),
+        ];
+        assert_eq!(unclear.map(|it| gateway.passes(&it)), [false; 3], "{rules}");
+    }
+}
+
+#[test]
+fn an_address_returns_with_its_answer_after_overlapping_ones() {
+    let rules = "'allow out udp port 53', 'allow out tcp domain @web resolved', 'deny out any'";
+    let mut gateway = gateway(rules, "");
+    for first in [[1; 4], SERVER, [1; 4], [1; 4], SERVER] {
+        let mut both = answer(GOOD, first);
+        both.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 9, 0, 4, 9, 9, 9, 9]);
+        both[7] += 1;
+        gateway.cluster.advance_ms(3_000_000);
+        assert!(gateway.passes(&Talk::udp(53, vec![vec![query(GOOD)], vec![both]])));
+    }
+    assert!(gateway.passes(&Talk::tls(&[GOOD], 0)));
+}

@@ -144,3 +144,32 @@ fn the_rules_of_a_founder_are_checked_and_reach_joining_nodes_and_backups() {
     sender.external_of(host(4));
     sender.be_denied(host(2));
 }
+
+#[test]
+fn an_expired_flow_is_logged_and_a_skipped_drop_is_a_problem() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let [Served { node, .. }] = &cluster_of::<1>(directory, &form(directory));
+    let mut document: toml::Table = with_ips(&output(node, "config show")).parse().unwrap();
+    document["chain"].as_table_mut().unwrap().extend(toml::toml! {
+        firewall = { log_flows = true }
+        timeouts = { udp_s = 3, dns_s = 3 }
+        ips = { rules = ["drop ip any any -> any any (odd; sid:1;)", "pass tcp any any -> any any (sid:2;)"] }
+    });
+    let file = directory.join("settings.toml");
+    fs::write(&file, document.to_string()).unwrap();
+    output(node, &format!("config apply {}", file.display()));
+    Sender::new(node).external_of(host(3));
+
+    let line: Value = eventually(|| {
+        let text = fs::read_to_string(directory.join(format!("{CLUSTER}.n1.eve.json"))).ok()?;
+        text.lines().next()?.parse().ok()
+    });
+    assert!(line["event_type"] == "flow" && line["src_ip"] == "10.0.0.3", "{line}");
+    assert!(line["flow"]["reason"] == "timeout" && line["community_id"].is_string(), "{line}");
+    assert!(line["flow"]["end"].as_str() < line["timestamp"].as_str(), "{line}");
+    let status = node.run("status");
+    assert!(
+        !status.status.success() && String::from_utf8_lossy(&status.stdout).contains("ips skips")
+    );
+}

@@ -7,7 +7,7 @@
 use super::huffman;
 use crate::input::Direction;
 use crate::protocols::Notes;
-use crate::protocols::limits::{HEAD_BYTES_MAX, Limit, Limits, append};
+use crate::protocols::limits::{HEAD_BYTES_MAX, Limit, Limits, MESSAGE_BYTES_MAX, append};
 use crate::protocols::reader::Reader;
 
 /// The size of one table, by the count of section 4.1. That is twice the default.
@@ -124,12 +124,16 @@ fn literal(block: &mut Reader<'_>, out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// Room for one field.
-pub(super) struct FieldDecoder(Vec<u8>);
+pub(super) struct FieldDecoder {
+    /// Room for one field.
+    text: Vec<u8>,
+    /// The size of the fields that it may still decode. One byte can stand for a whole table.
+    pub(super) budget_bytes: usize,
+}
 
 impl FieldDecoder {
     pub(super) fn new() -> Self {
-        Self(Vec::with_capacity(HEAD_BYTES_MAX))
+        Self { text: Vec::with_capacity(HEAD_BYTES_MAX), budget_bytes: MESSAGE_BYTES_MAX }
     }
 
     /// Visits the fields of a block. Returns `None` at the first wrong one.
@@ -141,16 +145,15 @@ impl FieldDecoder {
     ) -> Option<()> {
         let block = &mut Reader(block);
         while let Some(first) = block.0.first() {
-            match first {
-                0x80.. => table.get(integer(block, 7)?).into_iter().for_each(&mut visit),
-                0x40.. => {
-                    let field = self.literal_field(integer(block, 6)?, block, table)?;
-                    visit(field);
-                    table.insert(field);
-                }
-                0x20.. => _ = integer(block, 5)?,
-                _ => visit(self.literal_field(integer(block, 4)?, block, table)?),
-            }
+            let field = match first {
+                0x80.. => table.get(integer(block, 7)?),
+                0x40.. => Some(self.literal_field(integer(block, 6)?, block, table)?)
+                    .inspect(|field| table.insert(*field)),
+                0x20.. => integer(block, 5).map(|_| None)?,
+                _ => Some(self.literal_field(integer(block, 4)?, block, table)?),
+            };
+            let size = field.inspect(|field| visit(*field)).map_or(0, Field::size);
+            self.budget_bytes = self.budget_bytes.checked_sub(size)?;
         }
         Some(())
     }
@@ -161,7 +164,7 @@ impl FieldDecoder {
         block: &mut Reader<'_>,
         table: &mut Table<'_>,
     ) -> Option<Field<'_>> {
-        let text = &mut self.0;
+        let text = &mut self.text;
         text.clear();
         match name_index {
             0 => literal(block, text)?,

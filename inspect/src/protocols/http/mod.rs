@@ -41,7 +41,7 @@ pub(super) struct Caches {
     decoders: Cache<Decoder>,
     /// The window of a body that needs no decoder.
     window: Vec<u8>,
-    blocks: version2::Blocks,
+    pub(super) blocks: version2::Blocks,
 }
 
 impl Caches {
@@ -242,6 +242,12 @@ impl Http {
             return self.enter(Phase::Fields);
         }
         let line = context.input.peek(cursor.start(), cursor.held_bytes as usize);
+        // A request with a body has asked for the upgrade.
+        if line.trim_ascii_end() == version2::PREFACE_LINE.as_bytes() && !is_lost {
+            cursor.skip_bytes = version2::PREFACE_BYTES.saturating_sub(cursor.held_bytes.into());
+            context.shared.application = Some(Application::Http2);
+            return Next::Switch(Parser::Http2);
+        }
         if start_line::has_version(line) {
             return self.enter(Phase::Fields);
         }

@@ -14,6 +14,9 @@ use crate::protocols::message::{BodyWindow, Content, Message, Piece, bit};
 use crate::protocols::reader::Reader;
 
 pub(in crate::protocols) const PREFACE_BYTES: u64 = 24;
+pub(in crate::protocols) const PREFACE_LINE: &str = "PRI * HTTP/2.0";
+/// Most decoded bytes for each byte of a packet, beyond one head.
+const EXPANSION_MAX: usize = 512;
 const HEADER_BYTES: usize = 9;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -114,7 +117,7 @@ impl Parts {
 }
 
 /// Room to decode a block.
-pub(super) struct Blocks {
+pub(in crate::protocols) struct Blocks {
     decoder: FieldDecoder,
     parts: Parts,
 }
@@ -124,6 +127,11 @@ impl Blocks {
         let [method, path, status, host] = [(); 4].map(|()| Vec::with_capacity(PSEUDO_BYTES_MAX));
         let lines = Vec::with_capacity(HEAD_BYTES_MAX);
         Self { decoder: FieldDecoder::new(), parts: Parts { method, path, status, host, lines } }
+    }
+
+    /// Bounds the work for a packet that puts so many bytes in order.
+    pub(in crate::protocols) fn begin(&mut self, bytes: u64) {
+        self.decoder.budget_bytes = MESSAGE_BYTES_MAX + EXPANSION_MAX * bytes as usize;
     }
 
     /// Replaces a block by its head. Returns whether that has a start line, which trailers lack.

@@ -38,6 +38,12 @@ static VERSIONS: [Version; 3] = [
     },
 ];
 
+impl Version {
+    pub(super) fn known(number: [u8; 4]) -> Option<&'static Self> {
+        VERSIONS.iter().find(|it| it.number == number)
+    }
+}
+
 /// Reads a number of RFC 9000 section 16.
 pub(super) fn varint(reader: &mut Reader<'_>) -> Option<usize> {
     let bytes = 1 << (reader.0.first()? >> 6);
@@ -81,7 +87,7 @@ impl<'a> LongPacket<'a> {
     pub(super) fn take(rest: &mut Reader<'a>) -> Option<Self> {
         let all = rest.0;
         let (first, number) = rest.take(5)?.split_first().filter(|it| it.0 & LONG_HEADER != 0)?;
-        let version = VERSIONS.iter().find(|it| it.number == number)?;
+        let version = Version::known(*number.first_chunk()?)?;
         let destination = rest.vector(1).filter(|id| id.0.len() <= ID_BYTES_MAX)?.0;
         let _source = rest.vector(1)?;
         let is_initial = first >> 4 & 3 == version.initial_type;

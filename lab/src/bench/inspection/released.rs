@@ -33,7 +33,8 @@ struct Prepared {
 pub(super) fn measure(rules: &Path) -> Result<Vec<Released>, Failure> {
     let rules = vec![rules.to_owned()];
     let depth_bytes = Some(DEPTH_BYTES as u32);
-    let wanted = InspectSettings { rules, depth_bytes, ..InspectSettings::default() };
+    let wanted =
+        InspectSettings { rules, depth_bytes, depth_ends_flow: true, ..InspectSettings::default() };
     let compare = |names: &[&str]| {
         let (_, inspecting) =
             settings::built(wanted.chain_of(&[names, &["ips"]].concat(), "inline"))?;

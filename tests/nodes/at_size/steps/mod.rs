@@ -3,6 +3,7 @@
 mod access;
 mod backup;
 mod cluster;
+mod domains;
 mod feeds;
 mod flows;
 mod functions;
@@ -94,6 +95,7 @@ pub(super) const CHECKS: &[Step] = steps![
     functions::reset_meter,
     flows::end,
     feeds::add,
+    domains::add,
     // Changes of the cluster.
     routing::change_edge,
     placement::move_slots,
@@ -101,6 +103,7 @@ pub(super) const CHECKS: &[Step] = steps![
     cluster::lose_first_node,
     cluster::restart_durable_node,
     feeds::in_force,
+    domains::in_force,
     placement::capacity,
     placement::add_shard,
     placement::rebalance,

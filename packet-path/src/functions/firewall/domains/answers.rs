@@ -9,13 +9,15 @@ use core::net::IpAddr;
 use core::ops::RangeInclusive;
 use nearstate_inspect::domains::Domain;
 use nearstate_store::splitmix::mix;
-use nearstate_store::{Address, Endpoint, Entry, Fill, Key, SlotId, Value, Write};
+use nearstate_store::{Address, Endpoint, Fill, Key, SlotId, Value, Write};
 use sha2::{Digest as _, Sha256};
 
 /// Most addresses that one frame adds.
-pub(super) const ADDRESSES_MAX: usize = 96;
-/// Most writes of one transaction.
-const WRITES_MAX: usize = 6;
+pub(super) const ADDRESSES_MAX: usize = 80;
+/// Most addresses of one transaction.
+const GROUP_MAX: usize = 5;
+/// The time in which a repeated answer needs no commit. Its addresses last that much longer.
+const RECEIPT_S: u32 = 600;
 /// Clients keep addresses beyond their TTL.
 const LIFETIMES_S: RangeInclusive<u32> = 3600..=86_400;
 
@@ -49,6 +51,14 @@ fn key(call: &Call<'_>, domain: DomainId, address: Address) -> Key {
     ANSWER.key(call.tenant(), 0, domain, server)
 }
 
+/// Has the first key, with a hash of all as its ports.
+fn receipt_of(keys: &[Key]) -> Key {
+    let hash = keys.iter().flat_map(|key| key.0).fold(0, |hash, word| mix(hash ^ word));
+    let (mut domain, mut server) = keys[0].ends();
+    (domain.port, server.port) = (hash as u16, (hash >> 16) as u16);
+    ANSWER.key(keys[0].tenant(), 1, domain, server)
+}
+
 /// All addresses of a domain have one slot, so they share transactions.
 fn slot(call: &Call<'_>, domain: DomainId) -> SlotId {
     call.slot_of(&key(call, domain, Address::default()))
@@ -61,8 +71,8 @@ pub(super) fn has(call: &mut Call<'_>, domain: &Domain, server: Address) -> Resu
 
 /// Returns `Ok` once the store has all answers.
 ///
-/// A pass can read only a few entries. So each value names the addresses that were written with it,
-/// and one read tells of them all.
+/// A pass can read only a few entries. So each group of addresses has a further entry as its
+/// receipt, which expires before them.
 pub(super) fn store(
     call: &mut Call<'_>,
     all: &mut ArrayVec<Answer, ADDRESSES_MAX>,
@@ -70,22 +80,21 @@ pub(super) fn store(
     // Servers rotate their addresses.
     all.sort_unstable_by_key(|it| (it.domain, it.address));
     for some in
-        all.chunk_by(|one, other| one.domain == other.domain).flat_map(|it| it.chunks(WRITES_MAX))
+        all.chunk_by(|one, other| one.domain == other.domain).flat_map(|it| it.chunks(GROUP_MAX))
     {
         let slot = slot(call, some[0].domain);
-        let mut keys = ArrayVec::<Key, WRITES_MAX>::new();
+        let mut keys = ArrayVec::<Key, GROUP_MAX>::new();
         for key in some.iter().map(|it| key(call, it.domain, it.address.into())) {
             keys.extend((!keys.contains(&key)).then_some(key));
         }
-        let ttl_s = some[0].ttl_s.clamp(*LIFETIMES_S.start(), *LIFETIMES_S.end());
-        let group = keys.iter().flat_map(|key| key.0).fold(0, |hash, word| mix(hash ^ word));
-        let is_written = |it: Entry| it.value.0[0] == group && it.value.0[1] >= ttl_s.into();
-        if !call.peek(slot, &keys[0])?.is_some_and(is_written) {
-            let value = Value([group, ttl_s.into(), 0, 0, 0, 0, 0, 0]);
-            let put = |key: &Key| Write::Put { key: *key, value, fill: Fill::default(), ttl_s };
-            return Err(call.commit(slot, |changes| changes.writes.extend(keys.iter().map(put))));
+        let ttl_s = some[0].ttl_s.clamp(*LIFETIMES_S.start(), *LIFETIMES_S.end()) + RECEIPT_S;
+        let receipt = receipt_of(&keys);
+        if call.peek(slot, &receipt)?.is_none() {
+            let put =
+                |key, ttl_s| Write::Put { key, value: Value::ZERO, fill: Fill::default(), ttl_s };
+            let puts = keys.iter().map(|key| put(*key, ttl_s)).chain([put(receipt, RECEIPT_S)]);
+            return Err(call.commit(slot, |changes| changes.writes.extend(puts)));
         }
-        keys.iter().for_each(|key| call.renew(slot, key));
     }
     Ok(())
 }

@@ -1,0 +1,66 @@
+//! A long allow list of domains, a report of many pages, and a tenant that learns its own.
+
+use super::settings::applied;
+use crate::at_size::answers::{assert_same, texts};
+use crate::at_size::items::{self, BUSY_HOST, FIRST_RULES};
+use crate::at_size::site::Site;
+use crate::at_size::switch::Datagram;
+use nearstate_inspect::samples::{crypto, hello, initial};
+use serde_json::Value;
+use std::net::SocketAddr;
+use std::ops::Range;
+
+const DENIED: u32 = 450;
+const RULE: &str = "deny out udp port 4433 domain not @names";
+const SET: &str = "\n[[chain.set]]\nname = 'names'\ndomains = true\nfile = 'names.txt'";
+
+fn name(number: u32) -> String {
+    format!("host{number}.site.test")
+}
+
+/// Sends a hello of QUIC for each name, and returns how many have passed.
+fn passed(site: &Site, node: usize, vlan: Option<u16>, numbers: Range<u32>) -> usize {
+    let all = Vec::from_iter(numbers.map(|number| {
+        let from = SocketAddr::new(BUSY_HOST, 40_000 + (number % 20_000) as u16);
+        let payload = initial([1; 2], 0, &crypto(0, &hello(&[&name(number)], 0))).leak();
+        Datagram {
+            vlan,
+            payload,
+            ..Datagram::outbound(from, SocketAddr::new(items::SERVER.ip(), 4433))
+        }
+    }));
+    site.switch.send(node, &all, site.size.timeout).iter().flatten().count()
+}
+
+fn assert_reported(site: &Site, option: &str, numbers: Range<u32>) {
+    let names = |it: &Value| texts(it["domains"].as_object().unwrap().keys());
+    let report = site.until(&format!("domains {option}"), |it| names(it).len() >= numbers.len());
+    assert_same(names(&report), numbers.clone().map(name).collect());
+    let rules = site.run(&format!("domains --rules {option}"));
+    assert_eq!(rules.matches(".site.test").count(), numbers.len());
+}
+
+pub(super) fn add(site: &mut Site) {
+    let count = site.size.prefixes;
+    site.write("names.txt", &Vec::from_iter((0..count).map(name)).join("\n"));
+    let shown = site.run("config show");
+    let at = shown.find(FIRST_RULES[1]).unwrap() - 1;
+    site.write("named.toml", &format!("{}'{RULE}', {}{SET}", &shown[..at], &shown[at..]));
+    applied(site, &site.json("config apply named.toml"));
+    assert_eq!(passed(site, 2, None, count - 10..count + DENIED), 10);
+    assert_reported(site, "--denied", count..count + DENIED);
+
+    let tenant = items::tenant(1);
+    let file = site.run(&format!("tenant show {tenant} --file"));
+    site.write("learning.toml", &(file + "firewall.learn_domains = true\n"));
+    site.json("tenant apply learning.toml");
+    site.settle();
+    assert_eq!(passed(site, 2, Some(items::vlan(1)), count..count + 20), 20);
+    assert_reported(site, &format!("--tenant {tenant}"), count..count + 20);
+}
+
+pub(super) fn in_force(site: &mut Site) {
+    let count = site.size.prefixes;
+    assert_eq!(passed(site, 1, None, count - 20..count + DENIED + 10), 20);
+    assert_same(texts(site.run("sets show names").lines()), (0..count).map(name).collect());
+}
