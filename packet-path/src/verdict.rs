@@ -147,7 +147,7 @@ drop_reasons! {
     NoTranslation = "no-translation",
     /// No external port is free for this flow.
     PortsExhausted = "ports-exhausted",
-    /// The subscriber has used up its port quota.
+    /// The subscriber has used up its port quota, or a function has reached a limit.
     QuotaReached = "quota-reached",
     /// The service has no available backend, or the connection's backend is removed.
     NoBackend = "no-backend",

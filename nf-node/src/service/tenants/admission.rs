@@ -364,7 +364,9 @@ impl Surroundings<'_> {
             );
         }
         let of_chain = [&addresses_in(self.chain), &self.chain.inside, self.closing].concat();
-        for (others, by) in [(of_chain, "of the cluster's own chain"), (of_router, "of [router]")] {
+        for (others, by) in
+            [(of_chain, "of the cluster's own chain"), (of_router, "of [router] at the nodes")]
+        {
             for claim in &claims {
                 if let Some(other) = others.iter().find(|other| other.overlaps(claim)) {
                     return taken(*claim, &format!("{other} {by}"));

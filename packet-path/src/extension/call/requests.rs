@@ -63,6 +63,17 @@ impl Call<'_> {
         })
     }
 
+    /// Bounds the lifetime in the requested write of a key.
+    pub(crate) fn limit_lifetime(&mut self, wanted: &Key, most_s: u32) {
+        for write in &mut self.output.changes.writes {
+            if let Write::Put { key, ttl_s, .. } = write
+                && key == wanted
+            {
+                *ttl_s = most_s.min(*ttl_s);
+            }
+        }
+    }
+
     /// Adds a condition, in the place of an earlier one on the same key.
     pub(crate) fn require(&mut self, new: Condition) -> Result<(), Halt> {
         match self.output.changes.conditions.iter_mut().find(|it| key_in(it) == key_in(&new)) {

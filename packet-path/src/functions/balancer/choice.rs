@@ -95,8 +95,10 @@ impl<'a> Candidates<'a> {
     }
 
     /// Returns the next backend in a circle of all. So retries reach each, whatever the method is.
-    pub(super) fn after(self, failed: usize) -> Option<usize> {
-        self.circle_from(failed + 1).find(|backend| *backend != failed)
+    /// Each hash has its own order, so that the others share the flows of a dead backend.
+    pub(super) fn after(self, failed: usize, hash: u64) -> Option<usize> {
+        let place = |backend: usize| mix(hash.wrapping_add(backend as u64));
+        self.without(Some(failed)).all().min_by_key(|it| place(*it).wrapping_sub(place(failed)))
     }
 
     /// Returns all in the order of the table, beginning at a place of it.

@@ -272,7 +272,7 @@ impl Request<'_> {
         let hash = self.hash();
         let remembered = self.remembered(call)?.filter(|backend| all.contains(*backend));
         let first = remembered.or_else(|| match retry {
-            Some(retry) => all.after(retry.failed),
+            Some(retry) => all.after(retry.failed, hash),
             None => self.by_method(call, all, hash),
         });
         let mut first = first.ok_or(self.policy.service_down.reject())?;

@@ -21,6 +21,8 @@ use nearstate_store::{Endpoint, Entry, Key};
 /// The retries so far are byte 20 of the backend's entry. Each change of its phase clears them.
 const RETRIES_WORD: usize = 2;
 const RETRIES_SHIFT: u32 = 32;
+/// Most backends that a refusal asks for room.
+const ROOM_READS_MAX: usize = 8;
 
 /// A further try of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -61,13 +63,28 @@ impl Selector {
         };
         let flow =
             ClientFlow { tenant, protocol, client, service: Choice::decode(&reply.value).to };
-        let request = self.request_of(call, flow, None);
-        let retry = request.and_then(|request| request.next_try(call, backend, &reply));
-        retry.map_or(Ok(()), |retry| Err(retry.terms.refused.drop()))
+        let Some(request) = self.request_of(call, flow, None) else { return Ok(()) };
+        match request.next_try(call, backend, &reply) {
+            Some(retry) if request.has_room_for(call, retry)? => Err(retry.terms.refused.drop()),
+            _ => Ok(()),
+        }
     }
 }
 
 impl Request<'_> {
+    /// Without room elsewhere, a client would try the refusing backend until its timeout.
+    fn has_room_for(&self, call: &mut Call<'_>, retry: Retry) -> Result<bool, Halt> {
+        let Some(limits) = &self.policy.limits else { return Ok(true) };
+        let others = self.candidates(call).without(Some(retry.failed));
+        let next = others.after(retry.failed, self.hash()).unwrap_or(0);
+        for backend in others.circle_from(next).take(ROOM_READS_MAX) {
+            if limits.has_room(call, self.table, backend)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the retry that this packet must make. `entry` is that of the client.
     pub(super) fn retry(
         &self,
@@ -100,7 +117,7 @@ impl Request<'_> {
         let failed = self.table.number_of(&backend)?;
         let is_due = made < terms.most
             && balanced_life::is_new(&reply.value)
-            && self.candidates(call).after(failed).is_some();
+            && self.candidates(call).circle_from(0).any(|other| other != failed);
         is_due.then(|| Retry { failed, number: made + 1, terms })
     }
 }

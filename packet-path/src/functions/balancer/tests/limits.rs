@@ -108,3 +108,29 @@ fn a_connection_counts_again_if_it_follows_a_refusal_or_outlives_a_reset() {
         assert_eq!(units(&site).len(), count, "{side:?} {flags}");
     }
 }
+
+#[test]
+fn a_failed_handshake_keeps_its_unit_only_for_seconds() {
+    let mut site = limited(&[1, 1], "retries = 2");
+    site.connect(client(1, 0), WEB).unwrap();
+    let other = site.request(SYN, client(1, 1), WEB).unwrap();
+    let refusal = PacketBuilder::tcp(backend(other), client(1, 1)).flags(RST | ACK).seq(0);
+    assert!(matches!(site.send(Inside, &refusal.build()), Fate::Left(..)));
+    assert_eq!(site.request(SYN, client(1, 2), WEB), Ok(other));
+    site.cluster.advance_ms(9_000);
+    let replies = site.cluster.entries(KeyKind::BalanceReply as u8);
+    let is_held = |unit: &&BackendUnit| replies.iter().any(|(key, _)| *key == unit.flow_key());
+    let held = Vec::from_iter(units(&site).iter().filter(is_held).map(|it| it.id));
+    assert_eq!(held, [site.id(1 - other)]);
+}
+
+#[test]
+fn the_others_share_the_retries_of_a_backend() {
+    let mut site = Site::new(&service(WEB, &[1; 3], "retries = 1"));
+    let mut counts = [[0; 3]; 3];
+    for port in 0..300 {
+        let [first, second] = [(); 2].map(|()| site.request(SYN, client(1, port), WEB).unwrap());
+        counts[first][second] += 1;
+    }
+    assert_eq!(counts.as_flattened().iter().filter(|it| **it > 30).count(), 6, "{counts:?}");
+}
