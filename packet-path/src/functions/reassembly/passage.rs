@@ -14,6 +14,7 @@ use super::storage::{Change, Found};
 use super::{Reassembler, edits};
 use crate::extension::{Call, Counter, Halt, Waiting};
 use crate::packet::headers::tcp::flags::{FIN, RST, SYN, URG};
+use nearstate_placement::Side;
 use nearstate_store::SlotId;
 use nearstate_store::mutant::AnyMutant;
 
@@ -170,6 +171,17 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
             return Ok(ruling);
         }
         let mut new = old.clone();
+        if is_new
+            && head.has(SYN)
+            && head.payload.is_empty()
+            && !self.function.reader.reads_handshake()
+        {
+            if head.is_bare_syn() {
+                return self.decide(Ruling::Pass);
+            }
+            // This gives the long lifetime, which the SYN of an outside client must not get.
+            new.summary.has_spoken = [self.call.side() == Side::Outside; 2];
+        }
         loop {
             self.add_waiting_acks(&mut new);
             if let Err(stop) = self.intake.take_frame(&mut new, head, self.arrived.tail) {

@@ -128,6 +128,16 @@ pub trait StreamReader: Debug + Send + Sync + RefUnwindSafe + 'static {
         Ok(true)
     }
 
+    /// May add to the changes that the firewall has requested for this packet.
+    #[doc(hidden)]
+    fn amend(&self, _call: &mut Call<'_>) {}
+
+    /// Without this, a handshake has one commit: its second segment has the numbers of both ends.
+    #[doc(hidden)]
+    fn reads_handshake(&self) -> bool {
+        true
+    }
+
     /// Returns the room for bytes that the reader keeps beside a flow's state.
     #[doc(hidden)]
     fn notes<'m>(&self, _memory: &'m mut Self::Memory) -> Option<&'m mut Notes> {

@@ -4,6 +4,7 @@
 //! node between two sets of visits.
 
 mod gateways;
+mod hellos;
 mod report;
 mod servers;
 mod visits;
@@ -64,6 +65,7 @@ fn take_turn(lab: &Lab, gateway: Gateway, time: Duration) -> Result<Turn, LabErr
         memory_mb: memory_bytes as f64 * 1e-6,
         bulk_mbit_s: bulk::measure(lab, Route::Routed, &hellos, time)?.rate * 8e-6,
         connections_per_s: connections_per_s(lab, time)?,
+        hellos_per_s: hellos::per_s(lab, &hellos, time)?,
         denies: visits::is_denied(lab),
     })
 }

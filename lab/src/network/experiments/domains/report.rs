@@ -11,6 +11,7 @@ use serde_json::{Map, json};
 pub(super) struct Turn {
     pub(super) gateway: Gateway,
     pub(super) connections_per_s: f64,
+    pub(super) hellos_per_s: f64,
     pub(super) bulk_mbit_s: f64,
     /// That of the first host, before any traffic.
     pub(super) memory_mb: f64,
@@ -23,8 +24,9 @@ struct Row {
     figure: fn(&Turn) -> f64,
 }
 
-const ROWS: [Row; 3] = [
-    Row { key: "connections_per_s", title: "TLS connections/s", figure: |it| it.connections_per_s },
+const ROWS: [Row; 4] = [
+    Row { key: "connections_per_s", title: "TLS 1.3, conn/s", figure: |it| it.connections_per_s },
+    Row { key: "hellos_per_s", title: "only the hellos, conn/s", figure: |it| it.hellos_per_s },
     Row { key: "bulk_mbit_s", title: "bulk TCP, Mbit/s", figure: |it| it.bulk_mbit_s },
     Row { key: "memory_mb", title: "memory of a host, MB", figure: |it| it.memory_mb },
 ];

@@ -34,8 +34,9 @@ pub(super) fn start(lab: &Lab) -> Result<[Daemon; 2], LabError> {
     let text = format!(
         "daemon off;\nmaster_process off;\nuser root;\npid {:?};\nevents {{}}\nhttp {{\n{}\
          map $host $is_forbidden {{ {} 1; }}\naccess_log {:?} combined if=$is_forbidden;\n\
+         ssl_certificate web.crt;\nssl_certificate_key web.key;\n\
          server {{\nlisten 80;\nlisten 81 http2;\nlisten 443 ssl;\nssl_protocols TLSv1.3;\n\
-         ssl_certificate web.crt;\nssl_certificate_key web.key;\nreturn 200 '{PAGE}';\n}}\n}}\n",
+         return 200 '{PAGE}';\n}}\n}}\n",
         lab.directory().join("domains.pid"),
         nginx_temporary_paths(lab),
         super::FORBIDDEN,

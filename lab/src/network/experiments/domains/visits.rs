@@ -15,8 +15,9 @@ const CHROMIUM: &str = "chromium --headless --no-sandbox --disable-gpu --no-prox
     --disable-background-networking --incognito --user-data-dir=$HOME/chromium --dump-dom \
     --host-resolver-rules=\"MAP *.test $SERVER, MAP * ~NOTFOUND\" \
     --ignore-certificate-errors-spki-list=$KEY";
-const NGTCP2: &str =
-    "gtlsclient --exit-on-all-streams-close --no-quic-dump --sni $NAME $SERVER 4433";
+/// This client takes the name only from the resolver.
+const NGTCP2: &str = "unshare --mount sh -c 'mount --bind $HOME/hosts /etc/hosts && \
+    gtlsclient --exit-on-all-streams-close --no-quic-dump $NAME 4433 $0'";
 
 /// The name of each visit, its program, and further words for the shell.
 const VISITS: [[&str; 3]; 7] = [
@@ -44,6 +45,7 @@ pub(super) fn is_denied(lab: &Lab) -> bool {
 }
 
 pub(super) fn around_kill(lab: &Lab, system: &Standing<'_>) -> Result<Vec<Case>, LabError> {
+    lab.write("hosts", &format!("{SERVER} {ALLOWED} {FORBIDDEN}\n"))?;
     let key = &key_hash(lab)?;
     let visit_all = |when: &str| {
         VISITS.map(|[name, program, words]| {

@@ -2,7 +2,7 @@
 
 use super::{Domains, answers};
 use crate::extension::{Call, Counter, Halt};
-use crate::functions::firewall::{Flow, judge};
+use crate::functions::firewall::{Flow, RELEASED, judge};
 use crate::functions::reassembly::Ruling;
 use crate::nf::decisions::RuleNumber;
 use crate::nf::rules::{FullRule, Point};
@@ -10,6 +10,10 @@ use crate::nf::state_key;
 use nearstate_inspect::domains::{Claim, Domain};
 use nearstate_inspect::{Alert, Audience};
 use nearstate_placement::{FlowTuple, Side};
+use nearstate_store::{Key, Value};
+
+/// The bit in the entry of a UDP flow that has opened only to show its domain.
+const PROVISIONAL: u64 = RELEASED << 4;
 
 /// The first packet of a flow.
 #[derive(Clone, Copy)]
@@ -17,17 +21,22 @@ pub(super) struct Opening {
     pub(super) side: Side,
     pub(super) tuple: FlowTuple,
     pub(super) rule_epoch: u64,
+    pub(super) is_provisional: bool,
 }
 
 impl Opening {
     pub(super) fn of(call: &mut Call<'_>) -> Result<Option<Self>, Halt> {
         let key = state_key::firewall(call.tenant(), &call.tuple());
-        let flow = call.peek(call.slot(), &key)?.and_then(|entry| Flow::decode(&entry.value));
-        Ok(flow.map(|it| Self {
+        Ok(call.peek(call.slot(), &key)?.and_then(|entry| Self::decode(&key, &entry.value)))
+    }
+
+    fn decode(key: &Key, value: &Value) -> Option<Self> {
+        Flow::decode(value).map(|it| Self {
             side: it.opened_from,
-            tuple: it.opening(&key),
+            tuple: it.opening(key),
             rule_epoch: it.rule_epoch,
-        }))
+            is_provisional: value.0[0] & PROVISIONAL != 0,
+        })
     }
 }
 
@@ -47,6 +56,16 @@ impl Domains {
         rules
             .position(&Point::of_flow(*side, tuple))
             .is_some_and(|at| rules.all()[at].domains.is_some())
+    }
+
+    /// Marks the requested entry, because the rules may change before the flow has its own.
+    pub(super) fn mark_provisional(&self, call: &mut Call<'_>) {
+        let key = state_key::firewall(call.tenant(), &call.tuple());
+        if let Some(write) = call.requested(&key)
+            && Opening::decode(&key, write.value).is_some_and(|it| self.awaits_domain(&it))
+        {
+            write.value.0[0] |= PROVISIONAL;
+        }
     }
 
     fn first_rule(

@@ -200,8 +200,17 @@ impl StreamReader for Domains {
         let is_learned =
             self.learns && flow.side == Side::Inside && flow.tuple.destination.port != DNS_PORT;
         let is_wanted = is_learned || self.reads_answers_of(&flow) || self.awaits_domain(&flow);
-        Ok(is_wanted && (opens || flow.rule_epoch >= self.rule_epoch)
+        // Older rules may have let its first packet pass for a domain, without an own entry.
+        let is_doubtful = flow.is_provisional || opens && flow.rule_epoch < self.rule_epoch;
+        Ok(is_doubtful
+            || is_wanted && flow.rule_epoch >= self.rule_epoch
             || flow.rule_epoch != self.rule_epoch && call.peek(call.slot(), &key)?.is_some())
+    }
+
+    fn amend(&self, call: &mut Call<'_>) {
+        if matches!(call.packet().parsed.transport, Transport::Udp) {
+            self.mark_provisional(call);
+        }
     }
 
     fn begin(&self, memory: &mut Memory) {
@@ -283,6 +292,10 @@ impl StreamReader for Domains {
 
     fn notes<'m>(&self, memory: &'m mut Memory) -> Option<&'m mut Notes> {
         Some(memory.finder.notes())
+    }
+
+    fn reads_handshake(&self) -> bool {
+        false
     }
 
     fn keeps_dropped(&self) -> bool {
