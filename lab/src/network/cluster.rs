@@ -480,7 +480,7 @@ fn configuration(lab: &LabConfig, key: &Path, life: &NodeLife) -> String {
     let NodeLife { name, directory, .. } = life;
     let host = host_of(name).expect("the policy names nodes");
     let start = match &life.start {
-        Start::Form => format!("{{ form = {{ shards = {} }} }}", lab.nodes),
+        Start::Form => format!("{{ form = {{ shards = {} }} }}", lab.shards.unwrap_or(lab.nodes)),
         Start::Join(seeds) => {
             let seeds: Vec<String> = seeds.iter().map(|seed| format!("\"{seed}\"")).collect();
             format!("{{ join = {{ seeds = [{}] }} }}", seeds.join(", "))

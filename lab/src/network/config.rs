@@ -66,6 +66,9 @@ pub struct LabConfig {
     /// Entries of each shard, if an experiment needs more than the default.
     #[serde(skip)]
     pub(crate) table_capacity: Option<u32>,
+    /// Number of shards, if an experiment does not want one for each node.
+    #[serde(skip)]
+    pub(crate) shards: Option<u16>,
     /// Downloads of the experiment `failure`.
     pub(crate) downloads: DownloadsConfig,
     /// The network functions of the cluster. Linux hosts get equivalent rules.
@@ -128,6 +131,7 @@ impl Default for LabConfig {
             replica_reads: true,
             has_one_receiver: false,
             table_capacity: None,
+            shards: None,
             downloads: DownloadsConfig::default(),
             chain: default_chain(),
         }

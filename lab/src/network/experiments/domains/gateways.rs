@@ -71,7 +71,9 @@ impl Gateway {
         }
         let mut lab = lab.steered(steering);
         lab.config.has_one_receiver = steering == Steering::Flows;
-        lab.config.table_capacity = Some(1 << 18);
+        // One receiver fills the batches of one shard best.
+        lab.config.shards = lab.config.has_one_receiver.then_some(1);
+        lab.config.table_capacity = Some(1 << 19);
         lab.config.chain = toml::from_str(&chain).expect("this is a chain");
         Ok(lab)
     }
