@@ -9,11 +9,11 @@
 
 mod entries;
 
+use super::balancer_in;
 use super::by_service::ByService;
 use super::load_balancer::entries::ClientFlow;
-use super::load_balancer::{Choice, Table, segment};
+use super::load_balancer::{Choice, Phase, Table, segment};
 use super::policy::endpoint;
-use super::{balanced_life, balancer_in};
 use crate::config::chain::ServiceConfig;
 use crate::extension::{Call, Counter, Halt, PacketFunction, Reason, Setup, Term};
 use crate::nf::decisions::BalancerStep;
@@ -33,8 +33,8 @@ pub(super) const FULL: Term = Term::new(
 pub(super) const SPILLED: Term =
     Term::new("backend-spills", "Flows that got another backend, because theirs was full.");
 
-/// The lifetime of a connection until its backend answers. Repeated SYNs renew it.
-const UNANSWERED_S: u32 = 5;
+/// The lifetime of a connection until its handshake ends. Repeated segments renew it.
+const HANDSHAKE_S: u32 = 5;
 /// Times that a packet chooses again, because another one has taken the last unit before it.
 const REFUSALS_MAX: u32 = 8;
 /// The bit of the memo for a packet that has written its unit. The others count its refusals.
@@ -156,11 +156,10 @@ enum Need {
 }
 
 /// A client that gives up sends nothing, so only the end of its entries frees its unit.
-fn shorten_unanswered(call: &mut Call<'_>, flow: ClientFlow) {
-    for key in [flow.key(), flow.reply_key(call.tuple().destination)] {
-        if call.requested(&key).is_some_and(|it| balanced_life::is_new(it.value)) {
-            call.limit_lifetime(&key, UNANSWERED_S);
-        }
+fn shorten_handshake(call: &mut Call<'_>, flow: ClientFlow, backend: Endpoint) {
+    let reply = flow.reply_key(backend);
+    if call.requested(&reply).is_some_and(|it| Choice::decode(it.value).phase == Phase::Opening) {
+        [flow.key(), reply].iter().for_each(|key| call.limit_lifetime(key, HANDSHAKE_S));
     }
 }
 
@@ -189,7 +188,7 @@ impl PacketFunction for Accountant {
             Side::Outside if opens => {
                 let Some(limits) = self.0.get(protocol, &destination) else { return Ok(()) };
                 let flow = ClientFlow { tenant, protocol, client: source, service: destination };
-                shorten_unanswered(call, flow);
+                shorten_handshake(call, flow, call.tuple().destination);
                 return limits.take(call, flow, call.tuple().destination, Need::Room);
             }
             _ if !call.has_requests() => return Ok(()),
@@ -205,6 +204,7 @@ impl PacketFunction for Accountant {
         if !is_open(reply) {
             return limits.release(call, flow, &key);
         }
+        shorten_handshake(call, flow, backend);
         let was_open =
             call.peek(call.slot(), &key)?.is_none_or(|it| is_open(Choice::decode(&it.value)));
         if was_open { Ok(()) } else { limits.take(call, flow, backend, Need::Count) }

@@ -111,17 +111,22 @@ fn a_connection_counts_again_if_it_follows_a_refusal_or_outlives_a_reset() {
 
 #[test]
 fn a_failed_handshake_keeps_its_unit_only_for_seconds() {
-    let mut site = limited(&[1, 1], "retries = 2");
-    site.connect(client(1, 0), WEB).unwrap();
-    let other = site.request(SYN, client(1, 1), WEB).unwrap();
-    let refusal = PacketBuilder::tcp(backend(other), client(1, 1)).flags(RST | ACK).seq(0);
-    assert!(matches!(site.send(Inside, &refusal.build()), Fate::Left(..)));
-    assert_eq!(site.request(SYN, client(1, 2), WEB), Ok(other));
-    site.cluster.advance_ms(9_000);
-    let replies = site.cluster.entries(KeyKind::BalanceReply as u8);
-    let is_held = |unit: &&BackendUnit| replies.iter().any(|(key, _)| *key == unit.flow_key());
-    let held = Vec::from_iter(units(&site).iter().filter(is_held).map(|it| it.id));
-    assert_eq!(held, [site.id(1 - other)]);
+    for is_answered in [false, true] {
+        let mut site = limited(&[1, 1], "retries = 2");
+        site.connect(client(1, 0), WEB).unwrap();
+        let other = site.request(SYN, client(1, 1), WEB).unwrap();
+        let refusal = PacketBuilder::tcp(backend(other), client(1, 1)).flags(RST | ACK).seq(0);
+        assert!(matches!(site.send(Inside, &refusal.build()), Fate::Left(..)));
+        assert_eq!(site.request(SYN, client(1, 2), WEB), Ok(other));
+        if is_answered {
+            site.send(Inside, &tcp(SYN_ACK, backend(other), client(1, 2)));
+        }
+        site.cluster.advance_ms(9_000);
+        let replies = site.cluster.entries(KeyKind::BalanceReply as u8);
+        let is_held = |unit: &&BackendUnit| replies.iter().any(|(key, _)| *key == unit.flow_key());
+        let held = Vec::from_iter(units(&site).iter().filter(is_held).map(|it| it.id));
+        assert_eq!(held, [site.id(1 - other)]);
+    }
 }
 
 #[test]
