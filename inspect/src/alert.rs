@@ -24,6 +24,7 @@ const URL_BYTES_MAX: usize = 256;
 const METHOD_BYTES_MAX: usize = 16;
 /// Most bytes of a user agent in an alert.
 const USER_AGENT_BYTES_MAX: usize = 160;
+const PRINT_BYTES_MAX: usize = 36;
 
 /// What a rule does with a matching packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -167,6 +168,9 @@ pub struct Detail {
     method: ArrayVec<u8, METHOD_BYTES_MAX>,
     user_agent: ArrayVec<u8, USER_AGENT_BYTES_MAX>,
     status: Option<u16>,
+    pub(crate) question_type: Option<u16>,
+    pub(crate) ja3: ArrayVec<u8, PRINT_BYTES_MAX>,
+    pub(crate) ja4: ArrayVec<u8, PRINT_BYTES_MAX>,
 }
 
 impl Detail {

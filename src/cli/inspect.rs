@@ -86,7 +86,7 @@ pub(super) fn run(args: InspectArgs) -> CommandResult {
     let mut settings = InspectSettings::default();
     settings.rules = args.rules;
     settings.side_files = [
-        ("dataset_files", args.datasets),
+        ("dataset_file", args.datasets),
         ("threshold_file", args.threshold_file),
         ("classification_file", args.classification_file),
     ]

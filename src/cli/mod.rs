@@ -94,7 +94,7 @@ enum Command {
     Rules(rules::RulesArgs),
     /// List the domains that the firewall has denied, logged or learned
     Domains(domains::DomainsArgs),
-    /// Show and change the named sets of addresses and ports, while packets flow
+    /// Show and change the named sets of addresses, ports or domains, while packets flow
     #[command(subcommand)]
     Sets(sets::SetsCommand),
     /// Add, show, change and remove tenants, while packets flow

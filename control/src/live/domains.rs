@@ -20,10 +20,12 @@ impl DomainReport {
     /// Returns settings that allow each domain at its ports: a set and a rule for each port.
     pub fn allowing_settings(&self) -> String {
         let mut services = BTreeMap::<_, String>::new();
-        for (name, seen) in &self.domains {
+        for (name, seen) in self.domains.iter().filter(|(name, _)| !name.starts_with('(')) {
+            let remark = if seen.allowed == 0 { " # denied so far" } else { "" };
             for (protocol, ports) in [("tcp", &seen.tcp_ports), ("udp", &seen.udp_ports)] {
                 for port in ports {
-                    *services.entry((protocol, port)).or_default() += &format!("  {name:?},\n");
+                    *services.entry((protocol, port)).or_default() +=
+                        &format!("  {name:?},{remark}\n");
                 }
             }
         }
@@ -36,8 +38,11 @@ impl DomainReport {
                 "\n[[chain.set]]\nname = \"{set}\"\ndomains = true\nelements = [\n{names}]\n"
             );
         }
-        let advice = "  # Allow DNS and other flows without a domain here.\n  \"deny out any\",\n";
-        format!("[chain.firewall]\nrules = [\n{rules}{advice}]\n{sets}")
+        let advice = "  # Name your resolvers here, and allow other flows without a domain.\n  \
+            \"allow out tcp,udp port 53\",\n  \"reject out any\",\n";
+        format!(
+            "# Merge this into your settings.\n[chain.firewall]\nrules = [\n{rules}{advice}]\n{sets}"
+        )
     }
 }
 

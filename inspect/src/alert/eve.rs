@@ -47,7 +47,7 @@ impl Alert {
         } else if self.logged.is_none() {
             line.object("alert", self.rule_object());
         }
-        write_detail(&mut line, &self.detail, self.logged.is_some());
+        write_detail(&mut line, &self.detail, self.logged);
         if let Some(application) = self.application {
             line.text("app_proto", application_name(application));
         }
@@ -121,7 +121,7 @@ fn metadata_object(pairs: &[(String, String)]) -> Object {
     object
 }
 
-fn write_detail(line: &mut Object, detail: &Detail, is_logged: bool) {
+fn write_detail(line: &mut Object, detail: &Detail, logged: Option<Application>) {
     let mut http = Object::default();
     http.bytes("hostname", detail.name_in(Application::Http));
     http.bytes("url", &detail.url);
@@ -135,15 +135,40 @@ fn write_detail(line: &mut Object, detail: &Detail, is_logged: bool) {
     for application in [Application::Tls, Application::Quic] {
         let mut hello = Object::default();
         hello.bytes("sni", detail.name_in(application));
+        if logged == Some(application) {
+            let mut ja3 = Object::default();
+            ja3.bytes("hash", &detail.ja3);
+            hello.object("ja3", ja3);
+            hello.bytes("ja4", &detail.ja4);
+        }
         line.object(application_name(application), hello);
     }
 
     if detail.named_by == Some(Application::Dns) {
         let name = quoted(&text_of(&detail.name));
-        let query = format!(r#""type":"query","rrname":{name}"#);
-        let members = if is_logged { query } else { format!(r#""query":[{{{query}}}]"#) };
+        let mut query = format!(r#""type":"query","rrname":{name}"#);
+        query.extend(detail.question_type.map(|it| format!(r#","rrtype":"{}""#, record_name(it))));
+        let members = if logged.is_some() { query } else { format!(r#""query":[{{{query}}}]"#) };
         line.json("dns", &format!(r#"{{"version":2,{members}}}"#));
     }
+}
+
+fn record_name(kind: u16) -> String {
+    let name = match kind {
+        1 => "A",
+        2 => "NS",
+        5 => "CNAME",
+        6 => "SOA",
+        12 => "PTR",
+        15 => "MX",
+        16 => "TXT",
+        28 => "AAAA",
+        33 => "SRV",
+        65 => "HTTPS",
+        255 => "ANY",
+        _ => return kind.to_string(),
+    };
+    name.to_owned()
 }
 
 /// A JSON object that keeps the order of its keys.

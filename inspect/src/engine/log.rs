@@ -4,8 +4,8 @@ use super::limits::Limit;
 use super::messages::detail_of;
 use super::report::MATCHES_MAX;
 use super::{Inspection, Match, Scratch};
-use crate::alert::RuleInfo;
-use crate::buffer::Application;
+use crate::alert::{Detail, RuleInfo};
+use crate::buffer::{Application, Buffer};
 use crate::input::Direction;
 use crate::protocols::Message;
 use std::sync::Arc;
@@ -32,6 +32,18 @@ impl Scratch {
     }
 }
 
+/// Adds what would cost too much for each alert.
+fn full_detail_of(message: &mut Message<'_>) -> Detail {
+    let mut detail = detail_of(message);
+    detail.question_type = message.question_type();
+    for (print, buffer) in [(&mut detail.ja3, Buffer::Ja3Hash), (&mut detail.ja4, Buffer::Ja4Hash)]
+    {
+        message.prepare(buffer);
+        *print = message.get(buffer, 0).and_then(|it| it.try_into().ok()).unwrap_or_default();
+    }
+    detail
+}
+
 impl Inspection<'_> {
     pub(super) fn log(&mut self, message: &mut Message<'_>) {
         let log = &mut self.work.log;
@@ -40,7 +52,7 @@ impl Inspection<'_> {
             other => other,
         };
         let is_of_client = self.view.packet.direction == Direction::ToServer;
-        if !log.wanted.contains(&application) || !is_of_client || message.is_body() {
+        if !log.wanted.contains(&application) || !is_of_client || message.is_sequel() {
             return;
         }
         if log.messages.len() == MATCHES_MAX {
@@ -51,7 +63,7 @@ impl Inspection<'_> {
             offset: self.view.offset_of(message),
             is_of_flow: false,
             is_silent: false,
-            detail: detail_of(message),
+            detail: full_detail_of(message),
             logged: Some(application),
         });
     }

@@ -95,7 +95,7 @@ impl Inspection<'_> {
         }
         let engine = self.engine;
         self.log(message);
-        if engine.index.needs_names && !message.is_body() {
+        if engine.index.needs_names && !message.is_sequel() {
             self.work.pending.last = Some(detail_of(message));
         }
         self.view.application = application_bit(Some(message.application()));

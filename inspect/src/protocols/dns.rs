@@ -72,6 +72,11 @@ fn read_name(message: &[u8], mut at: usize, name: &mut Name) -> Option<usize> {
     end.or(Some(at + 1))
 }
 
+pub(super) fn question_type(message: &[u8]) -> Option<u16> {
+    let end = read_name(message, HEADER_BYTES, &mut Name::new())?;
+    message.get(end..)?.first_chunk().copied().map(u16::from_be_bytes)
+}
+
 /// Shows the questions of a message, as far as they are readable.
 pub(super) fn show(
     message: &[u8],

@@ -90,9 +90,20 @@ impl Names {
 }
 
 pub(super) enum Content<'a> {
-    Dns { names: &'a Names, raw: &'a [u8] },
-    Hello { hello: Hello<'a>, prints: &'a mut Fingerprints },
-    Http { head: LazyHead<'a>, piece: Option<Piece<'a>> },
+    Dns {
+        names: &'a Names,
+        raw: &'a [u8],
+    },
+    /// A step of TLS up to 1.2, by its name for `ssl_state`.
+    KeyExchange(&'static str),
+    Hello {
+        hello: Hello<'a>,
+        prints: &'a mut Fingerprints,
+    },
+    Http {
+        head: LazyHead<'a>,
+        piece: Option<Piece<'a>>,
+    },
 }
 
 /// An HTTP head, a piece of a body, a DNS message or a hello.
@@ -115,6 +126,17 @@ impl Message<'_> {
     /// Returns the message's start in the stream. The pieces of a body have that of their head.
     pub(crate) fn offset(&self) -> u64 {
         self.offset
+    }
+
+    /// Whether the message has no names of its own.
+    pub(crate) fn is_sequel(&self) -> bool {
+        self.is_body() || matches!(self.content, Content::KeyExchange(_))
+    }
+
+    /// Returns the type of the first question of DNS.
+    pub(crate) fn question_type(&self) -> Option<u16> {
+        let Content::Dns { raw, .. } = self.content else { return None };
+        super::dns::question_type(raw)
     }
 
     /// Returns whether the message is a piece of a body.
@@ -166,6 +188,9 @@ impl Message<'_> {
                 if instance == 0 && self.present & bit(buffer) != 0 =>
             {
                 hello.get(buffer).or_else(|| prints.get(buffer))
+            }
+            Content::KeyExchange(name) if buffer == Buffer::TlsState && instance == 0 => {
+                Some(name.as_bytes())
             }
             Content::Http { head, .. } if self.present & bit(buffer) != 0 => {
                 head.get(buffer, instance)

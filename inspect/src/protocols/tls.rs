@@ -7,13 +7,16 @@ use super::ProtocolScratch;
 use super::context::{Context, Cursor, Greeting, Next, Parser};
 use super::hello::{CLIENT_HELLO, Hello, SERVER_HELLO};
 use super::limits::{Limit, MESSAGE_BYTES_MAX, append};
+use super::message::{Content, Message, bit};
 use super::reader::Reader;
-use crate::buffer::Application;
+use crate::buffer::{Application, Buffer};
 
 const CHANGE_CIPHER_SPEC: u8 = 20;
 const HANDSHAKE: u8 = 22;
 const APPLICATION_DATA: u8 = 23;
 const HEARTBEAT: u8 = 24;
+const SERVER_KEY_EXCHANGE: u8 = 12;
+const CLIENT_KEY_EXCHANGE: u8 = 16;
 const HEADER_BYTES: usize = 5;
 /// The longest record of RFC 5246.
 const RECORD_BYTES_MAX: usize = (16 << 10) + 2048;
@@ -54,6 +57,9 @@ impl Tls {
                 return Next::Wait;
             };
             is_hello = matches!(message, CLIENT_HELLO | SERVER_HELLO);
+            if !self.has_changed_cipher && have_greeted(context.shared.greetings) {
+                show_key_exchange(message, cursor.at, context);
+            }
         }
         if is_hello {
             return self.collect(kind, length, cursor, context);
@@ -107,6 +113,16 @@ impl Tls {
 fn have_greeted(greetings: [Option<Greeting>; 2]) -> bool {
     greetings.contains(&Some(Greeting::ClientHello))
         && greetings.contains(&Some(Greeting::ServerHello))
+}
+
+fn show_key_exchange(message: u8, offset: u64, context: &mut Context<'_>) {
+    let content = Content::KeyExchange(match message {
+        SERVER_KEY_EXCHANGE => "server_keyx",
+        CLIENT_KEY_EXCHANGE => "client_keyx",
+        _ => return,
+    });
+    let present = bit(Buffer::TlsState);
+    (context.visit)(&mut Message { application: Application::Tls, offset, present, content });
 }
 
 /// Joins the held records, notes the greeting, and shows it.

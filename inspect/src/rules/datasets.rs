@@ -116,7 +116,7 @@ impl<'a> Datasets<'a> {
         let mut all = (0..self.files.len()).filter(|at| base_name(self.files[*at].name) == name);
         all.next().filter(|_| all.next().is_none()).ok_or_else(|| {
             let name = quoted(name);
-            Problem::syntax(format!("give one file named {name} in `dataset_files` or --dataset"))
+            Problem::syntax(format!("give one file named {name} in `dataset_file` or --dataset"))
         })
     }
 }

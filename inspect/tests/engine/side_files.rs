@@ -42,7 +42,7 @@ fn a_dataset_has_whole_buffers_hashes_or_addresses() {
 fn a_skipped_drop_counts_and_says_why() {
     for (options, words) in [
         ("tls.sni; dataset:isset,n,type string,load plain;", "Base64 at plain:1"),
-        ("tls.sni; dataset:isset,n,type string,load other;", "`dataset_files`"),
+        ("tls.sni; dataset:isset,n,type string,load other;", "`dataset_file`"),
         ("tls.sni; dataset:isset,n;", "needs type and load"),
         ("tls.sni; dataset:set,n,type string,state names;", "not supported"),
         ("ip.src; content:\"a\";", "not supported"),

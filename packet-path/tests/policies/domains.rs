@@ -160,6 +160,9 @@ fn learning_drops_nothing_and_reports_what_the_rules_would_do() {
     let [good, bad] = &events[..] else { panic!("{events:?}") };
     assert!(good["quic"]["sni"] == GOOD && good["firewall"]["rule"] == "web", "{good}");
     assert!(bad["quic"]["sni"] == BAD && bad["firewall"]["would_block"] == true, "{bad}");
+    assert!(gateway.passes(&Talk::tcp(25, &[b"", b"220 SMTP\r\n"])));
+    let nameless = &gateway.events()[0];
+    assert!(nameless["tls"]["sni"] == "(no name)" && nameless["dest_port"] == 25, "{nameless}");
     assert_eq!(gateway.allowed(), self::gateway("", "").allowed());
 }
 
@@ -211,6 +214,7 @@ fn a_removed_domain_becomes_an_exception_of_its_wildcard() {
         ["a.new.test", "secret.example.com", "new.test", GOOD].map(has),
         [true, true, false, false]
     );
+    assert!(set.content().unwrap().elements().any(|it| it.to_string() == format!("!{GOOD}")));
     assert!(set.add(&["a.secret.example.com".into()]).unwrap_err().contains("`except`"));
 }
 

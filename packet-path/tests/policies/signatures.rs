@@ -206,5 +206,19 @@ fn logs_and_the_alerts_of_a_default_drop_have_the_name() {
         let [alert, logged, ..] = &gateway.events()[..] else { panic!("no events of {kind}") };
         assert!(alert["alert"]["would_block"] == true && alert[kind].to_string().contains(BAD));
         assert!(logged["event_type"] == kind && logged[kind][key] == BAD, "{logged}");
+        assert!(kind != "tls" || logged[kind]["ja3"]["hash"] == JA3 && logged[kind]["ja4"] == JA4);
+        assert!(kind != "dns" || logged[kind]["rrtype"] == "A", "{logged}");
     }
+}
+
+#[test]
+fn rules_see_the_exchange_of_keys() {
+    let [of_server, of_client] = [12, 16].map(|kind| records(22, &[kind, 0, 0, 0]));
+    let talk = Talk::tcp(
+        443,
+        &[&records(22, &hello(&[GOOD], 0)), &server_hello(), b"", &of_server, &of_client],
+    );
+    let tests = ["ssl_state:server_keyx", "ssl_state:client_keyx", "ssl_version:sslv2,tls1.0"];
+    let rules = tests.map(|test| format!("drop tls any any -> any any ({test};)"));
+    assert_eq!(rules.map(|it| Gateway::with_ips(&it, "").progress(&talk)), [4, 5, 6]);
 }

@@ -12,6 +12,8 @@ use std::process::ExitCode;
 
 /// Most hosts in a line.
 const HOSTS_MAX: usize = 3;
+/// Most ports of a domain in a line. Flows without one are known only by their ports.
+const PORTS_MAX: usize = 3;
 
 /// The options of `nearstate domains`.
 #[derive(Debug, Args)]
@@ -62,14 +64,19 @@ fn print(report: &DomainReport) {
     };
     let width = longest.clamp(6, 48);
     let line = |[name, allowed, denied, ports, hosts]: [&str; 5]| {
-        println!("{name:width$}  {allowed:>9}  {denied:>9}  {ports:22}  {hosts}");
+        println!("{name:width$}  {allowed:>9}  {denied:>9}  {ports:28}  {hosts}");
     };
     line(["domain", "allowed", "denied", "ports", "hosts"]);
     let mut all = Vec::from_iter(&report.domains);
     all.sort_by_key(|(_, seen)| Reverse(seen.allowed + seen.denied));
     for (name, seen) in all {
         let tcp = seen.tcp_ports.iter().map(|port| format!("tcp/{port}"));
-        let ports = Vec::from_iter(tcp.chain(seen.udp_ports.iter().map(|it| format!("udp/{it}"))));
+        let mut ports =
+            Vec::from_iter(tcp.chain(seen.udp_ports.iter().map(|it| format!("udp/{it}"))));
+        if ports.len() > PORTS_MAX && !name.starts_with('(') {
+            let further = format!("+{}", ports.len() - PORTS_MAX);
+            ports.splice(PORTS_MAX.., [further]);
+        }
         let mut hosts = Vec::from_iter(seen.hosts.iter().take(HOSTS_MAX).map(ToString::to_string));
         match seen.hosts.len() {
             ..=HOSTS_MAX => {}

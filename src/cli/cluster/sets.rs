@@ -1,4 +1,4 @@
-//! `nearstate sets`: shows and changes the named sets of addresses and ports.
+//! `nearstate sets`: shows and changes the named sets of addresses, ports or domains.
 
 use super::Query;
 use super::config::{ApplyFlags, print_applied, printable};

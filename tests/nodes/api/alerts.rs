@@ -154,8 +154,12 @@ fn an_expired_flow_is_logged_and_a_skipped_drop_is_a_problem() {
     document["chain"].as_table_mut().unwrap().extend(toml::toml! {
         firewall = { log_flows = true }
         timeouts = { udp_s = 3, dns_s = 3 }
-        ips = { rules = ["drop ip any any -> any any (odd; sid:1;)", "pass tcp any any -> any any (sid:2;)"] }
+        ips = { rules_file = "rules", dataset_file = "names" }
     });
+    let rules = "drop ip any any -> any any (odd; sid:1;)\n\
+        pass tls any any -> any any (tls.sni; dataset:isset,a,type string,load names; sid:2;)";
+    fs::write(directory.join("rules"), rules).unwrap();
+    fs::write(directory.join("names"), "YS50ZXN0").unwrap();
     let file = directory.join("settings.toml");
     fs::write(&file, document.to_string()).unwrap();
     output(node, &format!("config apply {}", file.display()));
@@ -168,7 +172,7 @@ fn an_expired_flow_is_logged_and_a_skipped_drop_is_a_problem() {
     assert!(line["event_type"] == "flow" && line["src_ip"] == "10.0.0.3", "{line}");
     assert!(line["flow"]["reason"] == "timeout" && line["community_id"].is_string(), "{line}");
     assert!(line["flow"]["end"].as_str() < line["timestamp"].as_str(), "{line}");
-    let status = node.run("status");
+    let status = node.run("status --strict");
     assert!(
         !status.status.success() && String::from_utf8_lossy(&status.stdout).contains("ips skips")
     );

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 fn version(word: &str) -> Parsed<[u8; 2]> {
     Ok(match word.to_ascii_lowercase().trim_start_matches("tls") {
+        "sslv2" => [0, 2],
         "sslv3" => [3, 0],
         "1.0" => [3, 1],
         "1.1" => [3, 2],
@@ -46,7 +47,7 @@ impl Steps<'_> {
 
     pub(super) fn tls_states(&mut self, value: &str) -> Parsed<()> {
         let states = value.split(['|', ',']).map(|state| match state.trim() {
-            state @ ("client_hello" | "server_hello") => Ok(state),
+            state @ ("client_hello" | "server_hello" | "client_keyx" | "server_keyx") => Ok(state),
             other => Err(Problem::unsupported(format!("the state {}", quoted(other)))),
         });
         self.prepend(Buffer::TlsState, states.collect::<Parsed<_>>()?, false);

@@ -204,7 +204,11 @@ impl SetConfig {
         let excepted =
             Self { domains: true, elements: self.except.clone(), ..Self::default() }.content()?;
         let overruled = added.iter().find(|it| excepted.0.domains.has(it)).map(|it| written(it));
-        overruled.map_or(Ok(()), |it| Err(format!("a wildcard in `except` has {it}: remove that")))
+        overruled.map_or(Ok(()), |it| {
+            Err(format!(
+                "a wildcard in `except` has {it}: add the whole wildcard, or edit `except`"
+            ))
+        })
     }
 
     fn remove_domains(&mut self, removed: &BTreeSet<String>) -> Result<(), String> {

@@ -19,9 +19,9 @@ use toml::Value;
 const RULES_FILE: &str = "rules_file";
 /// The keys of the table that name files.
 pub(super) const FILE_KEYS: &[&str] =
-    &[RULES_FILE, "dataset_files", "threshold_file", "classification_file"];
+    &[RULES_FILE, "dataset_file", "threshold_file", "classification_file"];
 const KEYS_OF_LEVEL_3: [&str; 5] =
-    ["`dataset_files`", "`threshold_file`", "`classification_file`", "`depth_ends`", "`log`"];
+    ["`dataset_file`", "`threshold_file`", "`classification_file`", "`depth_ends`", "`log`"];
 /// The key of the rules in the table itself. Messages use it as their file's name.
 const RULES: &str = "rules";
 
@@ -33,7 +33,7 @@ pub(super) struct IpsSettings {
     #[serde(deserialize_with = "one_or_more")]
     rules_file: Vec<SettingsFile>,
     #[serde(deserialize_with = "one_or_more")]
-    dataset_files: Vec<SettingsFile>,
+    dataset_file: Vec<SettingsFile>,
     #[serde(deserialize_with = "one_or_more")]
     threshold_file: Vec<SettingsFile>,
     #[serde(deserialize_with = "one_or_more")]
@@ -54,7 +54,7 @@ impl Default for IpsSettings {
         Self {
             rules: Vec::new(),
             rules_file: Vec::new(),
-            dataset_files: Vec::new(),
+            dataset_file: Vec::new(),
             threshold_file: Vec::new(),
             classification_file: Vec::new(),
             variables: BTreeMap::new(),
@@ -167,7 +167,7 @@ impl IpsSettings {
         let read = |files| sources_of(files, chain).map_err(wrong);
         sources.extend(read(&self.rules_file)?);
         let beside = [
-            read(&self.dataset_files)?,
+            read(&self.dataset_file)?,
             read(&self.threshold_file)?,
             read(&self.classification_file)?,
         ];

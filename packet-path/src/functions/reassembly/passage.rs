@@ -221,13 +221,15 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
     fn apply(&self, ruling: Ruling, flow: &mut Connection<R::State>) -> bool {
         let head = &self.arrived.head;
         let reader = &self.function.reader;
+        if ruling != Ruling::Pass {
+            flow.summary.blocking_rule = reader.blocking_rule(self.intake.memory);
+        }
         match ruling {
             Ruling::Pass => true,
             // The rule drops each repeat of a SYN too, so a scan leaves no state.
             _ if head.is_bare_syn() || self.intake.events.is_apart => false,
             Ruling::Block | Ruling::BlockAndReject => {
                 flow.end_as(Phase::Blocked);
-                flow.summary.blocking_rule = reader.blocking_rule(self.intake.memory);
                 true
             }
             // A later packet may complete a name that allows the flow.

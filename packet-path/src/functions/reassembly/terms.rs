@@ -3,6 +3,7 @@
 use super::connection::{Head, Phase};
 use super::intake::Fault;
 use crate::extension::{Counter, Reason, Setup, State, Term};
+use crate::functions::firewall::domains::describe_denial;
 use crate::packet::headers::ipv6;
 use crate::verdict::DropReason;
 use nearstate_store::{Key, Value};
@@ -105,15 +106,19 @@ fn describe(key: &Key, value: Option<&Value>) -> String {
     };
     match summary.phase {
         Phase::Followed if is_datagram => format!("{subject} has {to_server} bytes without a hole"),
+        Phase::Followed if summary.blocking_rule != 0 => {
+            format!(
+                "{subject} is inspected, and sid {} has dropped a packet",
+                summary.blocking_rule
+            )
+        }
         Phase::Followed => format!(
             "{subject} is inspected: {to_server} bytes to the server, {to_client} to the client"
         ),
         Phase::Released => format!("{subject} passes without inspection"),
         Phase::Blocked => match summary.blocking_rule {
+            code if key.kind() == DOMAIN_STREAMS.kind => describe_denial(code),
             0 => format!("a rule has dropped {subject}"),
-            rule if key.kind() == DOMAIN_STREAMS.kind => {
-                format!("rule number {rule} has denied the domain of {subject}")
-            }
             sid => format!("a rule has dropped {subject}: sid {sid}"),
         },
     }

@@ -48,14 +48,22 @@ pub(crate) struct Domains {
 impl Domains {
     /// Whether they have a domain or a stored form.
     pub(crate) fn has(&self, name: &str) -> bool {
-        let forms = || name.match_indices('.').map(|(at, _)| &name[at..]).chain([name]);
-        let is_in = |set: &ByteSet| forms().any(|form| set.contains(form.as_bytes()));
-        is_in(&self.included) && !is_in(&self.excepted)
+        covers(&self.included, name) && !covers(&self.excepted, name)
     }
 
+    /// The exceptions from wildcards come last, each behind a `!`.
     pub(crate) fn elements(&self) -> impl Iterator<Item = String> {
-        self.included.members().flat_map(str::from_utf8).filter(|it| self.has(it)).map(written)
+        let included = self.included.members().flat_map(str::from_utf8).filter(|it| self.has(it));
+        let excepted = self.excepted.members().flat_map(str::from_utf8);
+        let holes =
+            excepted.filter(|it| it[1..].find('.').is_some_and(|at| self.has(&it[1 + at..])));
+        included.map(written).chain(holes.map(|it| format!("!{}", written(it))))
     }
+}
+
+fn covers(set: &ByteSet, name: &str) -> bool {
+    let mut forms = name.match_indices('.').map(|(at, _)| &name[at..]).chain([name]);
+    forms.any(|form| set.contains(form.as_bytes()))
 }
 
 /// What follows `domain` in a rule.

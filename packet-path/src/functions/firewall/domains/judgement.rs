@@ -43,10 +43,42 @@ impl Opening {
 #[derive(Clone, Copy)]
 pub(super) struct Judgement {
     /// The position of the deciding rule.
-    pub(super) rule: Option<usize>,
+    rule: Option<usize>,
+    ground: Ground,
     pub(super) ruling: Ruling,
     /// Whether the firewall has left the decision to the domain, and so has not counted it.
     was_awaited: bool,
+}
+
+/// What the rules have judged. Entries of blocked flows have these numbers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ground {
+    Domain = 0,
+    NoDomain = 1,
+    Unclear = 2,
+    Unresolved = 3,
+}
+
+const GROUNDS: [&str; 4] = [
+    "for its domain",
+    "because it has no domain",
+    "because its name or request is unclear",
+    "because DNS has not given its address for its domain",
+];
+
+impl Judgement {
+    /// Returns the number for [`describe_denial`].
+    pub(super) fn code(self) -> u32 {
+        self.rule.map_or(0, |at| at as u32 + 1) << 2 | self.ground as u32
+    }
+}
+
+pub(crate) fn describe_denial(code: u32) -> String {
+    let ground = GROUNDS[code as usize & 3];
+    match code >> 2 {
+        0 => format!("the firewall has denied the flow {ground}"),
+        rule => format!("rule number {rule} has denied the flow {ground}"),
+    }
 }
 
 impl Domains {
@@ -73,7 +105,7 @@ impl Domains {
         call: &mut Call<'_>,
         flow: &Opening,
         domain: Option<&Domain>,
-    ) -> Result<Option<usize>, Halt> {
+    ) -> Result<(Option<usize>, Ground), Halt> {
         let rules = &self.stage.rules;
         let point = Point::of_flow(flow.side, &flow.tuple);
         let holds = |rule: &FullRule| rule.domains.as_ref().is_none_or(|it| it.holds(domain));
@@ -82,9 +114,12 @@ impl Domains {
         match domain.filter(|_| first.is_some_and(|at| needs_answer(&rules.all()[at]))) {
             Some(domain) if !answers::has(call, domain, flow.tuple.destination.address)? => {
                 count(call, self.unresolved);
-                Ok(rules.position_among(&point, |rule| !needs_answer(rule) && holds(rule)))
+                Ok((
+                    rules.position_among(&point, |rule| !needs_answer(rule) && holds(rule)),
+                    Ground::Unresolved,
+                ))
             }
-            _ => Ok(first),
+            _ => Ok((first, domain.map_or(Ground::NoDomain, |_| Ground::Domain))),
         }
     }
 
@@ -96,33 +131,34 @@ impl Domains {
     ) -> Result<Judgement, Halt> {
         let rules = &self.stage.rules;
         let was_awaited = self.awaits_domain(flow);
-        let rule = match claim {
-            Claim::Domain(domain) => self.first_rule(call, flow, Some(domain))?,
-            Claim::Unclear if was_awaited => {
-                count(call, self.unclear);
-                return Ok(Judgement { rule: None, ruling: Ruling::Block, was_awaited });
-            }
-            _ => self.first_rule(call, flow, None)?,
-        };
+        let domain = if let Claim::Domain(domain) = claim { Some(domain) } else { None };
+        let (rule, mut ground) = self.first_rule(call, flow, domain)?;
+        if *claim == Claim::Unclear && was_awaited {
+            count(call, self.unclear);
+            ground = Ground::Unclear;
+        }
         // If no rule could have allowed it, an invitation has opened the flow.
         let is_invited = || rules.first_match(flow.side, &flow.tuple).is_none();
         let found = rule.map(|at| rules.match_at(at));
         let ruling = match judge(rules, found, flow.side, &flow.tuple, is_invited) {
+            None if ground == Ground::Unclear => {
+                return Ok(Judgement { rule: None, ruling: Ruling::Block, ground, was_awaited });
+            }
             None => Ruling::Pass,
             Some(_) if rule.is_some_and(|at| rules.all()[at].rejects) => Ruling::BlockAndReject,
             Some(_) => Ruling::Block,
         };
-        Ok(Judgement { rule, ruling, was_awaited })
+        Ok(Judgement { rule, ruling, ground, was_awaited })
     }
 
-    /// `event` describes a claim with a domain. No packet waits for the report.
+    /// No packet waits for the report.
     pub(super) fn announce(
         &self,
         call: &mut Call<'_>,
         judgement: Judgement,
         event: Option<&Alert>,
     ) {
-        let Judgement { rule, ruling, was_awaited } = judgement;
+        let Judgement { rule, ruling, was_awaited, .. } = judgement;
         let is_denied = ruling != Ruling::Pass;
         let outcome = rule.filter(|_| was_awaited).and_then(|at| self.stage.of(RuleNumber::at(at)));
         outcome.inspect(|it| count(call, it.counter));
@@ -139,7 +175,8 @@ impl Domains {
             rule.map_or(&self.defaults[usize::from(is_denied)], |at| &self.infos[at]).clone();
         event.is_blocked = is_denied && !self.learns;
         event.tenant = call.tenant().0;
-        event.of_firewall = Some(logged.map_or(Audience::Report, |_| Audience::ReportAndFile));
+        event.of_firewall =
+            Some(logged.and(event.logged).map_or(Audience::Report, |_| Audience::ReportAndFile));
         if call.alerts().and_then(|outbox| outbox.offer(event)).is_none() {
             count(call, self.unreported);
         }

@@ -6,6 +6,8 @@
 mod answers;
 mod judgement;
 
+pub(crate) use judgement::describe_denial;
+
 use super::rule_outcomes::RuleOutcomes;
 use crate::config::chain::FirewallConfig;
 use crate::extension::{
@@ -129,13 +131,13 @@ impl StoredState for Followed {
 /// What one frame has revealed.
 #[derive(Default)]
 struct Findings {
-    /// Each claim of a domain has its event.
+    /// Each claim gets its event once its segment is read.
     claims: ArrayVec<(Claim, Option<Alert>), CLAIMS_MAX>,
     answers: ArrayVec<Answer, ADDRESSES_MAX>,
     has_more_answers: bool,
     /// Whether a client has sent bytes outside of its stream, which no parser has read.
     has_stray_bytes: bool,
-    denying_rule: Option<usize>,
+    denial: u32,
 }
 
 impl Findings {
@@ -165,19 +167,27 @@ impl Domains {
             && flow.tuple.destination.port == DNS_PORT
     }
 
-    fn event(&self, claim: &Claim, state: &DomainState, reading: &Reading<'_>) -> Option<Alert> {
-        let Claim::Domain(domain) = claim else { return None };
-        let name = domain.as_str().as_bytes();
-        let id = name.iter().fold(reading.flow_id, |id, byte| mix(id ^ u64::from(*byte)));
+    /// Only the report gets a claim without a domain, under a name that no domain has.
+    fn event(&self, claim: &Claim, state: &DomainState, reading: &Reading<'_>) -> Alert {
+        let name = match claim {
+            Claim::Domain(domain) => domain.as_str(),
+            Claim::Nothing => "(no name)",
+            Claim::Unclear => "(unclear)",
+        };
+        let id = name.bytes().fold(reading.flow_id, |id, byte| mix(id ^ u64::from(byte)));
         let mut event = Alert::new(id, reading.flow_id, self.defaults[0].clone(), reading.packet);
-        let application = match state.application()? {
-            Application::Http | Application::Http2 => Application::Http,
-            Application::Quic => Application::Quic,
+        if event.direction == Direction::ToClient {
+            core::mem::swap(&mut event.source, &mut event.destination);
+        }
+        let application = match state.application() {
+            Some(Application::Http | Application::Http2) => Application::Http,
+            Some(Application::Quic) => Application::Quic,
             _ => Application::Tls,
         };
-        (event.application, event.logged) = (state.application(), Some(application));
-        event.detail.set_name(application, name);
-        Some(event)
+        event.application = state.application();
+        event.logged = matches!(claim, Claim::Domain(_)).then_some(application);
+        event.detail.set_name(application, name.as_bytes());
+        event
     }
 }
 
@@ -239,7 +249,7 @@ impl StreamReader for Domains {
             }
         });
         for (claim, event) in found.claims.iter_mut().filter(|it| it.1.is_none()) {
-            *event = self.event(claim, parsers, &reading);
+            *event = Some(self.event(claim, parsers, &reading));
         }
         found.has_stray_bytes || !found.claims.is_empty() || !found.answers.is_empty()
     }
@@ -261,7 +271,7 @@ impl StreamReader for Domains {
             let judgement = self.judge(call, &flow, claim)?;
             self.announce(call, judgement, event.as_ref());
             if judgement.ruling != Ruling::Pass && !self.learns {
-                found.denying_rule = judgement.rule;
+                found.denial = judgement.code();
                 return Ok(judgement.ruling);
             }
         }
@@ -303,7 +313,7 @@ impl StreamReader for Domains {
     }
 
     fn blocking_rule(&self, memory: &Memory) -> u32 {
-        memory.found.denying_rule.map_or(0, |at| at as u32 + 1)
+        memory.found.denial
     }
 
     fn is_passive(&self) -> bool {
