@@ -2,14 +2,15 @@
 
 use super::settings::applied;
 use crate::at_size::answers::{assert_same, texts};
-use crate::at_size::items::{self, BUSY_HOST, FIRST_RULES};
+use crate::at_size::items::{self, FIRST_RULES};
 use crate::at_size::site::Site;
 use crate::at_size::switch::Datagram;
 use nearstate_inspect::samples::{crypto, hello, initial};
 use serde_json::Value;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
 
+const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 77));
 const DENIED: u32 = 450;
 const RULE: &str = "deny out udp port 4433 domain not @names";
 const SET: &str = "\n[[chain.set]]\nname = 'names'\ndomains = true\nfile = 'names.txt'";
@@ -21,7 +22,7 @@ fn name(number: u32) -> String {
 /// Sends a hello of QUIC for each name, and returns how many have passed.
 fn passed(site: &Site, node: usize, vlan: Option<u16>, numbers: Range<u32>) -> usize {
     let all = Vec::from_iter(numbers.map(|number| {
-        let from = SocketAddr::new(BUSY_HOST, 40_000 + (number % 20_000) as u16);
+        let from = SocketAddr::new(CLIENT, 40_000 + (number % 20_000) as u16);
         let payload = initial([1; 2], 0, &crypto(0, &hello(&[&name(number)], 0))).leak();
         Datagram {
             vlan,
@@ -63,4 +64,7 @@ pub(super) fn in_force(site: &mut Site) {
     let count = site.size.prefixes;
     assert_eq!(passed(site, 1, None, count - 20..count + DENIED + 10), 20);
     assert_same(texts(site.run("sets show names").lines()), (0..count).map(name).collect());
+    // Later steps count the flows.
+    site.json(&format!("end --host {CLIENT}"));
+    site.json(&format!("end --host {CLIENT} --tenant {}", items::tenant(1)));
 }
