@@ -38,10 +38,11 @@ impl DomainReport {
                 "\n[[chain.set]]\nname = \"{set}\"\ndomains = true\nelements = [\n{names}]\n"
             );
         }
-        let advice = "  # Name your resolvers here, and allow other flows without a domain.\n  \
+        let advice = "  # Name your resolvers, and allow other flows without a domain.\n  \
             \"allow out tcp,udp port 53\",\n  \"reject out any\",\n";
         format!(
-            "# Merge this into your settings.\n[chain.firewall]\nrules = [\n{rules}{advice}]\n{sets}"
+            "# Merge this into your settings.\n\
+             [chain.firewall]\nrules = [\n{rules}{advice}]\n{sets}"
         )
     }
 }

@@ -341,7 +341,9 @@ mod tests {
         let expected = concat!(
             r#"{"timestamp":"2023-11-14T22:13:20.000042+0000","flow_id":281474976710655,"#,
             r#""event_type":"alert","src_ip":"10.0.0.1","src_port":1024,"dest_ip":"192.0.2.1","#,
-            r#""dest_port":80,"proto":"TCP","alert":{"action":"blocked","gid":1,"#,
+            r#""dest_port":80,"proto":"TCP","#,
+            r#""community_id":"1:AxCLLoxm82xXfYuJpB6bPssQ7Fk=","#,
+            r#""alert":{"action":"blocked","gid":1,"#,
             r#""signature_id":7,"rev":2,"signature":"A \"test\"","category":"Misc activity","#,
             r#""severity":3,"source":{"ip":"192.0.2.1","port":80},"#,
             r#""target":{"ip":"10.0.0.1","port":1024},"#,
