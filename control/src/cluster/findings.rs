@@ -114,7 +114,8 @@ impl ClusterStatus {
                 self.named_after("verdicts_skipped:")?
             ),
             "So the policy is not the written one. Correct or remove the rules that `nearstate \
-             config diff` names, and set `unsupported = \"refuse\"`.",
+             config diff FILE` or `tenant apply --dry-run FILE` names, \
+             and set `unsupported = \"refuse\"`.",
         ))
     }
 

@@ -203,7 +203,8 @@ impl Connection {
         let is_allowed = match reason {
             "signature" | "flow-blocked" => self.word == DROPPED,
             "stream-conflict" => self.forges,
-            // A late copy of the SYN makes a closed connection begin again.
+            // A late copy of the SYN makes a blocked or closed connection begin again.
+            "tcp-state" if self.word == DROPPED => true,
             _ => self.segments.contains(&Purpose::ReceiverFin),
         };
         self.is_blocked |= reason == "signature";

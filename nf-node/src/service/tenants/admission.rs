@@ -19,6 +19,7 @@ use crate::functions::ips::settings::engine_of;
 use crate::nf::topology::OUTSIDE;
 use crate::packet::prefix::Prefix;
 use crate::router::layout::Layout;
+use crate::service::alerts::signatures::signatures_of;
 use crate::service::changes::new_functions::{lacks_level, needs_level_3};
 use crate::service::messages::tenants::{TenantChange, TenantRoom};
 use nearstate_placement::Map;
@@ -144,6 +145,7 @@ impl Surroundings<'_> {
         }
         warnings.extend(warnings::of_router(&tenant.file.router(), &tenant.file.chain));
         warnings.extend(lost_family(&tenant));
+        warnings.extend(signatures_of(&tenant.file.chain).iter().flat_map(|it| it.warnings()));
         if change.by_tenant.is_none() {
             warnings.extend(self.customer_warnings(&tenant));
         }

@@ -357,3 +357,13 @@ fn a_ban_of_the_operator_leaves_a_tenant_its_chain_and_its_grant() {
     let repeated = TenantChange { document: own, ..ban };
     assert!(cluster.around(|it| it.admit(&repeated)).unwrap().is_unchanged);
 }
+
+#[test]
+fn a_skipped_signature_gets_a_warning() {
+    let rules = "[chain.ips]\nrules = ['drop ip any any -> any any (odd; sid:1;)', \
+                 'drop ip any any -> any any (sid:2;)']";
+    let document = file("a", 7, "198.51.100.1").replace("['nat']", "['ips', 'nat']") + rules;
+    let change = TenantChange { document, ..TenantChange::default() };
+    let warnings = Cluster::default().around(|it| it.admit(&change)).unwrap().warnings;
+    assert!(warnings.concat().contains("ips skips sid 1"), "{warnings:?}");
+}
