@@ -4,11 +4,13 @@ use super::settings::applied;
 use crate::at_size::answers::{assert_same, texts};
 use crate::at_size::items::{self, FIRST_RULES};
 use crate::at_size::site::Site;
-use crate::at_size::switch::Datagram;
+use crate::at_size::switch::{Datagram, is_final};
 use nearstate_inspect::samples::{crypto, hello, initial};
+use nearstate_nf_node::DropReason;
 use serde_json::Value;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
+use std::time::Instant;
 
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 77));
 const DENIED: u32 = 450;
@@ -19,9 +21,9 @@ fn name(number: u32) -> String {
     format!("host{number}.site.test")
 }
 
-/// Sends a hello of QUIC for each name, and returns how many have passed.
-fn passed(site: &Site, node: usize, vlan: Option<u16>, numbers: Range<u32>) -> usize {
-    let all = Vec::from_iter(numbers.map(|number| {
+/// Returns a hello of QUIC for each name.
+fn hellos(vlan: Option<u16>, numbers: Range<u32>) -> Vec<Datagram> {
+    Vec::from_iter(numbers.map(|number| {
         let from = SocketAddr::new(CLIENT, 40_000 + (number % 20_000) as u16);
         let payload = initial([1; 2], 0, &crypto(0, &hello(&[&name(number)], 0))).leak();
         Datagram {
@@ -29,8 +31,22 @@ fn passed(site: &Site, node: usize, vlan: Option<u16>, numbers: Range<u32>) -> u
             payload,
             ..Datagram::outbound(from, SocketAddr::new(items::SERVER.ip(), 4433))
         }
-    }));
-    site.switch.send(node, &all, site.size.timeout).iter().flatten().count()
+    }))
+}
+
+/// The list has the lower part of these numbers.
+fn assert_verdicts(site: &Site, node: usize, numbers: Range<u32>) {
+    site.deliver(node, &hellos(None, numbers.start..site.size.prefixes));
+    let mut open = hellos(None, site.size.prefixes..numbers.end);
+    let deadline = Instant::now() + site.size.timeout;
+    while !open.is_empty() {
+        let mut outcomes = site.switch.send(node, &open, site.size.timeout).into_iter();
+        open.retain(|_| match outcomes.next().unwrap() {
+            Err(DropReason::RuleDenied) => false,
+            Err(reason) if !is_final(reason) && Instant::now() < deadline => true,
+            other => panic!("a forbidden name: {other:?}"),
+        });
+    }
 }
 
 fn assert_reported(site: &Site, option: &str, numbers: Range<u32>) {
@@ -48,7 +64,8 @@ pub(super) fn add(site: &mut Site) {
     let at = shown.find(FIRST_RULES[1]).unwrap() - 1;
     site.write("named.toml", &format!("{}'{RULE}', {}{SET}", &shown[..at], &shown[at..]));
     applied(site, &site.json("config apply named.toml"));
-    assert_eq!(passed(site, 2, None, count - 10..count + DENIED), 10);
+    assert_same(texts(site.run("sets show names").lines()), (0..count).map(name).collect());
+    assert_verdicts(site, 2, count - 10..count + DENIED);
     assert_reported(site, "--denied", count..count + DENIED);
 
     let tenant = items::tenant(1);
@@ -56,15 +73,12 @@ pub(super) fn add(site: &mut Site) {
     site.write("learning.toml", &(file + "firewall.learn_domains = true\n"));
     site.json("tenant apply learning.toml");
     site.settle();
-    assert_eq!(passed(site, 2, Some(items::vlan(1)), count..count + 20), 20);
+    site.deliver(2, &hellos(Some(items::vlan(1)), count..count + 20));
     assert_reported(site, &format!("--tenant {tenant}"), count..count + 20);
 }
 
-pub(super) fn in_force(site: &mut Site) {
+pub(super) fn after_kill(site: &mut Site) {
     let count = site.size.prefixes;
-    assert_eq!(passed(site, 1, None, count - 20..count + DENIED + 10), 20);
-    assert_same(texts(site.run("sets show names").lines()), (0..count).map(name).collect());
-    // Later steps count the flows.
-    site.json(&format!("end --host {CLIENT}"));
-    site.json(&format!("end --host {CLIENT} --tenant {}", items::tenant(1)));
+    site.kill(1);
+    assert_verdicts(site, 3, count - 20..count + DENIED + 10);
 }

@@ -95,7 +95,6 @@ pub(super) const CHECKS: &[Step] = steps![
     functions::reset_meter,
     flows::end,
     feeds::add,
-    domains::add,
     // Changes of the cluster.
     routing::change_edge,
     placement::move_slots,
@@ -103,7 +102,6 @@ pub(super) const CHECKS: &[Step] = steps![
     cluster::lose_first_node,
     cluster::restart_durable_node,
     feeds::in_force,
-    domains::in_force,
     placement::capacity,
     placement::add_shard,
     placement::rebalance,
@@ -111,5 +109,8 @@ pub(super) const CHECKS: &[Step] = steps![
     flows::answers,
     backup::by_api,
     backup::restore,
+    // These leave flows that other steps would count.
+    domains::add,
     cluster::logs,
+    domains::after_kill,
 ];
