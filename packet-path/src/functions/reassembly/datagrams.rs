@@ -184,6 +184,7 @@ impl<R: StreamReader> Reassembler<R> {
         let tuple =
             old.record.state.0.or(new.record.state.0).map_or(datagram.tuple, |(tuple, _)| tuple);
         let change = Change {
+            guard: None,
             old,
             new,
             has_restarted: false,

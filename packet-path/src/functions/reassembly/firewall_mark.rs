@@ -68,6 +68,18 @@ impl Mark {
         Ok(true)
     }
 
+    /// Returns the condition for creating a flow's own entry. A node reads the two entries at
+    /// different times, so it may find neither the mark nor the entry that the mark has replaced.
+    pub(super) fn still_unset(
+        self,
+        call: &mut Call<'_>,
+        slot: SlotId,
+        tuple: &FlowTuple,
+    ) -> Result<Option<Condition>, Halt> {
+        let key = state_key::firewall(call.tenant(), tuple);
+        Ok(self.peek(call, slot, &key)?.map(|entry| Condition::Version(key, entry.version)))
+    }
+
     /// Requests the mark in the place of the flow's own entry. Returns `None` if the firewall
     /// has no entry without the mark.
     pub(super) fn set(

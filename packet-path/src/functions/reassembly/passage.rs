@@ -372,12 +372,18 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
         }
         Memo::note(self.call, step, ruling);
         self.count_events(Call::count_commit);
+        let mut guard = None;
         if new.summary.phase == Phase::Released && old.summary.phase != Phase::Released {
             self.call.count_commit(function.counts.released, 1);
             if let Ok(Some(halt)) | Err(halt) =
                 function.mark.set(self.call, &self.found, &tuple, new.summary.is_passed)
             {
                 return halt;
+            }
+        } else if self.found.entry.is_none() {
+            match function.mark.still_unset(self.call, self.found.slot, &tuple) {
+                Ok(condition) => guard = condition,
+                Err(halt) => return halt,
             }
         }
         let needed_from =
@@ -392,6 +398,7 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
             needed_from,
             ttl_s: function.lifetime_s(&new.summary, &tuple),
             quota: function.quota(self.call, &tuple, fills_hole),
+            guard,
         };
         let (halt, bytes) = self.found.commit(self.call, &mut self.intake.view, &change);
         self.call.count_commit(function.counts.stored, bytes);

@@ -32,6 +32,8 @@ pub(super) struct Change<'a, S> {
     pub(super) needed_from: [u64; 2],
     pub(super) ttl_s: u32,
     pub(super) quota: LargeQuota,
+    /// A condition on another entry of the slot.
+    pub(super) guard: Option<Condition>,
 }
 
 impl Found {
@@ -100,6 +102,7 @@ impl Found {
             // A transaction without writes drops the packet.
             if written.is_some() {
                 changes.conditions.push(self.unchanged());
+                changes.conditions.extend(change.guard);
                 let key = self.key;
                 let value = head.encode();
                 let fill = Fill::default();
