@@ -295,14 +295,16 @@ fn router() -> RouterConfig {
     let attachment = "{ name = 'n', zone = 'z', interface = 'i', vlan = 1, mtu = 1500, \
         addresses = ['10.0.0.1/24'], routes = ['default via 10.0.0.2'], mac = '02:00:00:00:00:01', \
         node-mac = '02:00:00:00:00:02', neighbours = ['10.0.0.2 at 02:00:00:00:00:03'], \
+        icmp-sources = ['10.0.0.4'], \
         node-addresses = ['10.0.0.3'], advertisements = { prefixes = [], dns = ['::1'], \
         search = ['s'], nat64-prefix = '64:ff9b::/96' } }";
     let peer = "{ address = '::1', as = 1, attachment = 'a', families = [], key-file = 'k', \
         announce = ['pools'], communities = ['1:1'], med = 1, local-preference = 1, \
-        accept = ['all'], prefixes-max = 1, needed = true }";
+        accept = ['all'], prefixes-max = 1, needed = true, export = ['all'], allowas-in = 1, \
+        local-as = 2, multihop = true, local = '::2', graceful-restart = true }";
     toml::from_str(&format!(
         "inside = {attachment}\noutside = {attachment}\nattachment = [{attachment}]\n\
-         clamp-mss = false\nbfd.multiplier = 1\n\
+         clamp-mss = false\npoll-ms = 10\nbfd.multiplier = 1\n\
          bgp = {{ as = 1, router-id = '1.1.1.1', peer = [{peer}] }}"
     ))
     .unwrap()

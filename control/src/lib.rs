@@ -111,6 +111,7 @@ pub use live::routing::{
     SharedNeighbour, SharedRoute,
 };
 pub use live::routing_tables::{RoutingLine, RoutingTable};
+pub use live::sessions::{OrderedSessions, SessionError, SessionOrder};
 pub use live::top::{TopReport, TopWatch};
 pub use nat::holders::{
     HolderQuery, HolderQueryError, HolderReport, HolderVerdict, NatHolder, RemoteEnd,

@@ -134,12 +134,14 @@ pub(crate) struct RouteRow {
     attachment: String,
     /// The next hop, unless the destination is on the link.
     via: Option<String>,
-    /// `up`, `idle`, `link-down`, `silent` or `bfd-down`.
+    /// `up`, `idle`, `link-down`, `silent`, `bfd-down`, `unresolved`, `blackhole` or `refused`.
     state: String,
     /// Whether the router prefers it for its prefix, or takes it to the address in the request.
     is_used: bool,
     /// The autonomous systems on the way of a learned route.
     as_path: Option<String>,
+    /// The peer of a refused route, and the reason.
+    refusal: Option<String>,
 }
 
 /// One attachment of a node.
@@ -154,6 +156,8 @@ pub(crate) struct AttachmentRow {
     mtu: u64,
     /// `up`, `link-down`, or `idle` if the chain lacks its zone.
     state: String,
+    /// `active`, `backup` or `candidate`, if the nodes elect one for the shared Ethernet address.
+    role: Option<String>,
 }
 
 /// One neighbour of a node.
@@ -190,7 +194,7 @@ pub(crate) struct PeerRow {
     attachment: String,
     address: String,
     asn: u64,
-    /// `idle`, `connect`, `active`, `open-sent`, `open-confirm` or `established`.
+    /// `shut`, `idle`, `connect`, `active`, `open-sent`, `open-confirm` or `established`.
     state: String,
     /// Time since a session last began or ended.
     since_s: u64,
@@ -202,6 +206,8 @@ pub(crate) struct PeerRow {
     announced: u64,
     /// The first 16 of those.
     first_announced: Vec<String>,
+    /// The first prefixes that the node holds back because it cannot serve them, with the reasons.
+    withheld: Option<Vec<String>>,
     /// The latest fault, which may be over.
     last_error: Option<String>,
     /// Its counters that are not 0.

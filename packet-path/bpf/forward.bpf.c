@@ -71,6 +71,8 @@ static long (*const skb_vlan_push)(struct __sk_buff *, __u16,
 #define TALLY_BYTES_BITS 36
 #define MIX 0x9e3779b97f4a7c15ULL
 #define MAC_BITS 0xffffffffffffULL
+/* Frames to a hop leave from the node's own address, because another node is active there. */
+#define FROM_NODE 0x8000
 
 #define GATE_CLOSED 0
 #define GATE_OPEN 1
@@ -131,6 +133,7 @@ struct hop {
 	__u64 way;
 	/* Tells the pipe to keep the address fresh. */
 	__u32 is_used;
+	/* With the bit FROM_NODE. */
 	__u16 mtu;
 	/* The tenant of the lines that name this hop. */
 	__u16 account;
@@ -815,7 +818,7 @@ INLINE __u32 forward_by(struct line *line, __u32 version, const struct packet *p
 		longest = packet->header_bytes + segment_bytes;
 	}
 	out = element(&links, (decision.way >> 48) % LINKS_MAX);
-	if (!out || longest > ETH_HLEN + READ(decision.hop->mtu))
+	if (!out || longest > ETH_HLEN + (READ(decision.hop->mtu) & ~FROM_NODE))
 		return 0;
 	interface = READ(out->interface);
 	if (!interface)
@@ -830,7 +833,8 @@ INLINE __u32 forward_by(struct line *line, __u32 version, const struct packet *p
 	if (!READ(decision.hop->is_used))
 		WRITE(decision.hop->is_used, 1);
 	count(packet, &decision, segments, bytes);
-	rewrite(packet, &decision, out->shared_mac);
+	rewrite(packet, &decision,
+		READ(decision.hop->mtu) & FROM_NODE ? READ(out->node_mac) : READ(out->shared_mac));
 	set_tag(packet->skb, decision.way >> 48);
 	return interface;
 }

@@ -25,6 +25,20 @@ where
     from.deserialize_any(Time { unit: Unit::Milliseconds, kind: PhantomData })
 }
 
+/// Does [`seconds`] for a key without a default.
+pub(crate) fn optional_seconds<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<u32>, D::Error> {
+    seconds(from).map(Some)
+}
+
+/// Does the same for [`milliseconds`].
+pub(crate) fn optional_milliseconds<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<u64>, D::Error> {
+    milliseconds(from).map(Some)
+}
+
 #[derive(Clone, Copy)]
 enum Unit {
     Seconds,

@@ -35,6 +35,7 @@ mod term;
 mod test_cluster;
 pub mod trace;
 pub mod verdict;
+mod weights;
 
 /// Ordered streams for functions of other programs: see [`streams::Reassembler`].
 pub mod streams {

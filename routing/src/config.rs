@@ -4,13 +4,16 @@ use crate::neighbour::LinkId;
 use crate::neighbour::{Family, Neighbour};
 use crate::policy::{Announce, Community, PrefixRule};
 use ipnet::IpNet;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 /// A speaker sends at most this many communities with a route, so that each update fits.
 pub const COMMUNITIES_MAX: usize = 128;
+/// Stands in the place of a peer's AS for each one but the own.
+#[doc(hidden)]
+pub const ANY_EXTERNAL_AS: u32 = 0;
 const KEY_BYTES_MAX: usize = 80;
 
 /// The settings of a speaker.
@@ -80,6 +83,20 @@ pub struct PeerConfig {
     pub on_link: Vec<IpNet>,
     /// Routes with one of these next hops are ignored.
     pub own_addresses: Vec<IpAddr>,
+    /// The first rule that matches an announced route changes it, or holds it back.
+    pub export: Vec<PrefixRule>,
+    /// How often the path of an accepted route may have the own AS.
+    pub allowas_in: u8,
+    /// The AS that this external peer sees in the place of the own one.
+    pub local_as: Option<u32>,
+    /// Whether the peer's routes stay during its graceful restart (RFC 4724).
+    pub helps_restart: bool,
+    /// Next hops in these networks are off the link, but other routes lead to them.
+    #[doc(hidden)]
+    pub beyond_link: Vec<IpNet>,
+    /// The own ends of other sessions. They stay announced while the node cannot forward.
+    #[doc(hidden)]
+    pub loopbacks: Vec<IpNet>,
 }
 
 impl PeerConfig {
@@ -108,6 +125,12 @@ impl PeerConfig {
             prefixes_max: 2_000_000,
             on_link: Vec::new(),
             own_addresses: Vec::new(),
+            export: Vec::new(),
+            allowas_in: 0,
+            local_as: None,
+            helps_restart: true,
+            beyond_link: Vec::new(),
+            loopbacks: Vec::new(),
         }
     }
 }
@@ -136,6 +159,10 @@ impl fmt::Debug for Md5Key {
     }
 }
 
+/// The prefixes that single peers do not get at present, because the node cannot serve them.
+#[doc(hidden)]
+pub type Withheld = BTreeMap<Neighbour, BTreeSet<IpNet>>;
+
 /// The traffic that the node can take at present.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Offer {
@@ -147,4 +174,22 @@ pub struct Offer {
     pub pools_by_link: BTreeMap<LinkId, Vec<IpNet>>,
     /// The prefixes for [`Announce::Services`].
     pub services: Vec<IpNet>,
+}
+
+impl Offer {
+    /// Returns the prefixes of a line of `announce` for a peer, in the peer's families.
+    #[doc(hidden)]
+    pub fn prefixes(&self, line: Announce, peer: &PeerConfig) -> Vec<IpNet> {
+        let of_link = self.pools_by_link.get(&peer.neighbour.link.near());
+        let all: &[IpNet] = match line {
+            Announce::Prefix(own) if peer.loopbacks.contains(&own) => &[own],
+            _ if !self.can_forward => &[],
+            Announce::Pools => of_link.unwrap_or(&self.pools),
+            Announce::Services => &self.services,
+            Announce::Default => &Family::UNICAST.map(Family::default_route),
+            Announce::Prefix(prefix) => &[prefix],
+        };
+        let exchanged = all.iter().filter(|it| peer.families.contains(&Family::of(it.addr())));
+        exchanged.map(IpNet::trunc).collect()
+    }
 }

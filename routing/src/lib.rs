@@ -13,6 +13,7 @@ mod ip;
 mod names;
 mod neighbour;
 mod policy;
+mod policy_clauses;
 mod random;
 mod report;
 mod rib;
@@ -20,13 +21,15 @@ mod speaker;
 mod tcp;
 mod time;
 
-pub use config::{COMMUNITIES_MAX, Md5Key, Offer, PeerConfig, SpeakerConfig};
+pub use config::{
+    ANY_EXTERNAL_AS, COMMUNITIES_MAX, Md5Key, Offer, PeerConfig, SpeakerConfig, Withheld,
+};
 pub use fib::{Fib, FibFull, FibWriter};
 pub use guard::{guarded, is_guarded};
 pub use ipnet::IpNet;
-pub use neighbour::{Family, LinkId, Neighbour};
-pub use policy::{Announce, Community, PrefixRule};
-pub use report::{Event, PEER_COUNTS, PeerReport, RouteQuery, RouteReport};
+pub use neighbour::{BLACKHOLE, Family, LinkId, Neighbour};
+pub use policy::{Announce, Community, PrefixRule, RuleUse};
+pub use report::{Event, PEER_COUNTS, PeerReport, RefusedRoute, RouteQuery, RouteReport, Supply};
 pub use speaker::{BGP_PORT, Speaker, fuzzing};
 pub use tcp::TcpClient;
 pub use time::Instant;

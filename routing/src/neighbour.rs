@@ -9,6 +9,33 @@ use std::net::IpAddr;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(pub u16);
 
+#[doc(hidden)]
+impl LinkId {
+    const FAR: u16 = 1 << 15;
+
+    /// Returns the number for peers and next hops that other routes on this link's side lead to.
+    #[must_use]
+    pub const fn far(self) -> Self {
+        Self(self.0 | Self::FAR)
+    }
+
+    /// Reverses [`Self::far`].
+    #[inline]
+    #[must_use]
+    pub const fn near(self) -> Self {
+        Self(self.0 & !Self::FAR)
+    }
+
+    #[inline]
+    pub const fn is_far(self) -> bool {
+        self.0 & Self::FAR != 0
+    }
+}
+
+/// The next hop of a route that discards its packets.
+#[doc(hidden)]
+pub const BLACKHOLE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED);
+
 /// An address on a link: a peer or a next hop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Neighbour {
@@ -89,7 +116,8 @@ impl Family {
         }
     }
 
-    pub(crate) fn default_route(self) -> IpNet {
+    #[doc(hidden)]
+    pub fn default_route(self) -> IpNet {
         if self.is_ipv6() { IpNet::V6(Default::default()) } else { IpNet::V4(Default::default()) }
     }
 }

@@ -1,6 +1,10 @@
 //! The words of policies, with their text forms: what to announce, communities, prefix lists.
 
+pub use crate::policy_clauses::RuleUse;
+pub(crate) use crate::policy_clauses::{Actions, NO_ACTIONS};
+
 use crate::neighbour::Family;
+use crate::policy_clauses::{self as clauses, Condition, Matched};
 use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -127,17 +131,57 @@ impl fmt::Display for Community {
 }
 
 /// A line of a prefix list: `[deny] (all | default | PREFIX [ge N] [le N])`.
+///
+/// Conditions may follow, `community C` and `path PATTERN`, and then `set` with new attributes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PrefixRule {
     denies: bool,
     /// Without a prefix, the rule is for both families.
     within: Option<IpNet>,
     lengths: RangeInclusive<u8>,
+    conditions: Vec<Condition>,
+    actions: Actions,
 }
 
 impl PrefixRule {
     /// The rule `all`.
-    pub const ALL: Self = Self { denies: false, within: None, lengths: 0..=128 };
+    pub const ALL: Self = Self {
+        denies: false,
+        within: None,
+        lengths: 0..=128,
+        conditions: Vec::new(),
+        actions: Actions::NONE,
+    };
+
+    /// Whether the rule has conditions or actions, which release 0.3.0 cannot read.
+    #[doc(hidden)]
+    pub fn has_clauses(&self) -> bool {
+        self.has_conditions() || self.actions != NO_ACTIONS
+    }
+
+    #[doc(hidden)]
+    pub fn has_conditions(&self) -> bool {
+        !self.conditions.is_empty()
+    }
+
+    /// Names an action of the rule that cannot take effect in a list.
+    #[doc(hidden)]
+    pub fn misfit(&self, list: RuleUse) -> Option<&'static str> {
+        list.misfit(&self.actions)
+    }
+
+    /// Returns the same rule for exactly one prefix.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_prefix(&self, prefix: IpNet) -> Self {
+        let lengths = prefix.prefix_len()..=prefix.prefix_len();
+        Self { within: Some(prefix), lengths, ..self.clone() }
+    }
+
+    /// Returns what the rule does with its routes, or `None` if it refuses them.
+    pub(crate) fn actions(&self) -> Option<&Actions> {
+        (!self.denies).then_some(&self.actions)
+    }
 
     fn covers(&self, prefix: IpNet) -> bool {
         self.within.is_none_or(|within| within.contains(&prefix))
@@ -146,10 +190,43 @@ impl PrefixRule {
 
 /// Tells whether the first of the rules for this length accepts it.
 fn accepts_length<'a>(rules: impl IntoIterator<Item = &'a PrefixRule>, length: u8) -> bool {
-    rules.into_iter().find(|rule| rule.lengths.contains(&length)).is_some_and(|rule| !rule.denies)
+    let mut sure = rules.into_iter().filter(|rule| !(rule.denies && rule.has_conditions()));
+    sure.find(|rule| rule.lengths.contains(&length)).is_some_and(|rule| !rule.denies)
 }
 
-/// Tells whether a list accepts a prefix. No list accepts a martian.
+/// Returns the first rule that matches a route.
+pub(crate) fn first_match<'a>(
+    rules: &'a [PrefixRule],
+    prefix: IpNet,
+    route: &impl Matched,
+) -> Option<&'a PrefixRule> {
+    rules.iter().find(|rule| {
+        rule.covers(prefix)
+            && rule.lengths.contains(&prefix.prefix_len())
+            && rule.conditions.iter().all(|it| it.holds(route))
+    })
+}
+
+/// Returns what a list does with a route, or `None` if it refuses the route.
+pub(crate) fn decide<'a>(
+    rules: &'a [PrefixRule],
+    prefix: IpNet,
+    route: &impl Matched,
+) -> Option<&'a Actions> {
+    first_match(rules, prefix, route).filter(|_| !is_martian(prefix))?.actions()
+}
+
+/// Says why a list refuses a route.
+pub(crate) fn why_refused(rules: &[PrefixRule], prefix: IpNet, route: &impl Matched) -> String {
+    match first_match(rules, prefix, route) {
+        _ if is_martian(prefix) => "the prefix is reserved".to_owned(),
+        Some(rule) if rule.denies => format!("the rule `{rule}`"),
+        Some(_) => "an earlier `accept`".to_owned(),
+        None => "no rule of `accept` matches".to_owned(),
+    }
+}
+
+/// Tells whether a list may accept some route to a prefix. No list accepts a martian.
 pub(crate) fn accepts(rules: &[PrefixRule], prefix: IpNet) -> bool {
     let covering = rules.iter().filter(|rule| rule.covers(prefix));
     !is_martian(prefix) && accepts_length(covering, prefix.prefix_len())
@@ -159,6 +236,9 @@ pub(crate) fn accepts(rules: &[PrefixRule], prefix: IpNet) -> bool {
 ///
 /// Lists treat two prefixes alike if these have the same length and lie within the same rules.
 pub(crate) fn is_wider(new: &[PrefixRule], old: &[PrefixRule]) -> bool {
+    if old.iter().any(PrefixRule::has_conditions) {
+        return true;
+    }
     let named = new.iter().chain(old).filter_map(|rule| rule.within);
     named.chain(Family::UNICAST.map(Family::default_route)).any(|region| {
         let [new, old] = [new, old]
@@ -192,14 +272,32 @@ impl FromStr for PrefixRule {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        let words: Vec<&str> = text.split_whitespace().collect();
+        let end = words.iter().position(|word| clauses::FIRST_WORDS.contains(word));
+        let (head, rest) = words.split_at(end.unwrap_or(words.len()));
+        let mut rule = Self::parse_head(text, head)?;
+        let mut parts = rest.splitn(2, |word| *word == "set");
+        let in_rule = |error: String| format!("`{text}`: {error}");
+        let conditions = parts.next().unwrap_or_default().chunks(2).map(Condition::parse);
+        rule.conditions = conditions.collect::<Result<_, _>>().map_err(in_rule)?;
+        match parts.next() {
+            Some(_) if rule.denies => Err(in_rule("remove either `deny` or `set`".to_owned())),
+            Some(words) => Ok(Self { actions: Actions::parse(words).map_err(in_rule)?, ..rule }),
+            None => Ok(rule),
+        }
+    }
+}
+
+impl PrefixRule {
+    /// Reads the words of `text` that stand before its conditions.
+    fn parse_head(text: &str, words: &[&str]) -> Result<Self, String> {
         const FORMS: &str = "`all`, `default` or a prefix such as `10.0.0.0/8 ge 16 le 24`, \
                              with `deny` in front to refuse";
         let unknown = || format!("`{text}` is no rule: write {FORMS}");
-        let words: Vec<&str> = text.split_whitespace().collect();
         let denies = words.first() == Some(&"deny");
         let (prefix, bounds) = match &words[usize::from(denies)..] {
-            ["all"] => return Ok(Self { denies, within: None, lengths: 0..=128 }),
-            ["default"] => return Ok(Self { denies, within: None, lengths: 0..=0 }),
+            ["all"] => return Ok(Self { denies, ..Self::ALL }),
+            ["default"] => return Ok(Self { denies, lengths: 0..=0, ..Self::ALL }),
             [prefix, bounds @ ..] => (parse_prefix(prefix, FORMS)?, bounds),
             [] => return Err(unknown()),
         };
@@ -216,7 +314,7 @@ impl FromStr for PrefixRule {
         if lengths.is_empty() || *lengths.start() < own || *lengths.end() > longest {
             return Err(format!("`{text}`: write lengths with {own} <= ge <= le <= {longest}"));
         }
-        Ok(Self { denies, within: Some(prefix), lengths })
+        Ok(Self { denies, within: Some(prefix), lengths, ..Self::ALL })
     }
 }
 
@@ -231,7 +329,9 @@ impl fmt::Display for PrefixRule {
             Some(prefix) if least == prefix.prefix_len() => write!(f, "{prefix} le {most}"),
             Some(prefix) if most == prefix.max_prefix_len() => write!(f, "{prefix} ge {least}"),
             Some(prefix) => write!(f, "{prefix} ge {least} le {most}"),
-        }
+        }?;
+        self.conditions.iter().try_for_each(|it| write!(f, " {it}"))?;
+        if self.actions == NO_ACTIONS { Ok(()) } else { write!(f, " {}", self.actions) }
     }
 }
 

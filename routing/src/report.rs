@@ -1,6 +1,6 @@
 //! What a speaker tells its operator: events, counters, peers and routes.
 
-use crate::neighbour::Neighbour;
+use crate::neighbour::{Family, Neighbour};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -46,6 +46,8 @@ counts! {
     NotificationsReceived "notifications-received",
     SegmentsRefused "segments-refused",
     EventsLost "events-lost",
+    RefusalsUnlisted "refusals-unlisted",
+    RestartsHelped "restarts-helped",
 }
 
 /// Something that happened with a peer. `Display` gives a line for the log.
@@ -75,11 +77,11 @@ pub struct PeerReport {
     pub link: u16,
     /// The peer's address.
     pub address: IpAddr,
-    /// The peer's configured AS.
+    /// The peer's AS; 0 for any external one, until the peer has named it.
     pub asn: u32,
     /// The own address of the session.
     pub local: IpAddr,
-    /// `idle`, `connect`, `active`, `open-sent`, `open-confirm` or `established`.
+    /// `shut`, `idle`, `connect`, `active`, `open-sent`, `open-confirm` or `established`.
     pub state: String,
     /// Seconds since a session last began or ended, or since the peer was configured.
     pub since_s: u64,
@@ -117,6 +119,26 @@ impl Default for PeerReport {
             counts: BTreeMap::new(),
         }
     }
+}
+
+/// Says that a peer has given routes of a family with this next hop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct Supply {
+    pub peer: Neighbour,
+    pub family: Family,
+    pub via: IpAddr,
+}
+
+/// A route that a speaker has not accepted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct RefusedRoute {
+    pub peer: Neighbour,
+    pub prefix: IpNet,
+    pub via: IpAddr,
+    pub as_path: String,
+    pub reason: String,
 }
 
 /// Chooses learned routes for a report.

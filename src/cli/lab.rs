@@ -141,7 +141,7 @@ struct RunArgs {
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST")]
     parts: Vec<TenantsPart>,
     /// Duration of `soak`, from 1 to 10080 [default: 20]. With it, `connections` loads one
-    /// external address for this time
+    /// external address for this time, and `switch` counts moves for it
     #[arg(long, value_name = "N")]
     minutes: Option<u32>,
     /// Seed from which `soak` draws its faults and changes [default: a random one]
@@ -209,9 +209,12 @@ fn run_experiment(name: &str, wanted: &RunArgs) -> CommandResult {
     options.seed = wanted.seed;
     options.program.clone_from(&wanted.program);
     if wanted.minutes.is_some()
-        && !matches!(wanted.experiment, Experiment::Soak | Experiment::Connections)
+        && !matches!(
+            wanted.experiment,
+            Experiment::Soak | Experiment::Connections | Experiment::Switch
+        )
     {
-        return Err("only the experiments `soak` and `connections` take --minutes".into());
+        return Err("only the experiments `soak`, `connections` and `switch` take --minutes".into());
     }
     let is_for_soak = wanted.seed.is_some() || wanted.program.is_some();
     if is_for_soak && wanted.experiment != Experiment::Soak {

@@ -191,9 +191,19 @@ fn inspected_downloads_survive_lost_packets() {
 
 #[test]
 #[ignore = "long: .ci/long programs"]
+fn a_switch_sees_one_move_for_a_failover() {
+    let Some(lab) = Lab::up("lab-switch", "").filter(|_| can_use(&["keepalived"])) else { return };
+    let found = lab.finds("switch", &["--rounds=1", "--check"]);
+    assert_eq!(found["nodes"][0]["failover_moves"], 1, "{found}");
+}
+
+#[test]
+#[ignore = "long: .ci/long programs"]
 fn no_download_fails_between_frr_and_bird() {
     let Some(lab) = Lab::up("lab-bgp", "").filter(|_| can_use(&["bird", "vtysh"])) else { return };
     let found = lab.finds("bgp", &["--rounds=1", "--check"]);
+    assert_eq!(found["steps"].as_array().unwrap().len(), 8, "{found}");
+    let found = lab.finds("bgp-unnumbered", &["--rounds=1", "--check"]);
     assert_eq!(found["steps"].as_array().unwrap().len(), 8, "{found}");
     let found = lab.finds("routes", &["--check"]);
     assert_eq!([&found["node"]["routes"], &found["bird"]["routes"]], [600_000; 2], "{found}");

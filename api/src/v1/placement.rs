@@ -1,6 +1,6 @@
 //! Where shards and replicas are, and the plans that change it: rebalances and drains.
 
-use super::input::{Object, Path};
+use super::input::{Object, Path, Query};
 use crate::access::{Caller, Operator};
 use crate::problem::Problem;
 use crate::state::Api;
@@ -72,18 +72,32 @@ async fn plan_drain(
     Ok(Json(api.client().plan_drain(&node).await?))
 }
 
+#[derive(serde::Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct DrainQuery {
+    /// Whether the node also withdraws its BGP routes, and leaves a switch's traffic to another.
+    withdraw: Option<bool>,
+}
+
 /// Lets other nodes take over the shards and replicas of a node. Its plan shows the progress.
 #[utoipa::path(
     put, path = "/v1/members/{node}/drain", security(("token" = ["operator"])),
-    params(("node" = String, Path, example = "n3")),
+    params(("node" = String, Path, example = "n3"), DrainQuery),
     responses((status = ACCEPTED, body = DrainReport))
 )]
 async fn drain(
     State(api): State<Api>,
     Operator(caller): Operator,
     Path(node): Path<String>,
+    Query(query): Query<DrainQuery>,
 ) -> Result<(StatusCode, Json<DrainReport>), Problem> {
-    let order = async { Ok(api.client().drain(&node).await?) };
+    let order = async {
+        Ok(match query.withdraw {
+            Some(true) => api.client().drain_and_withdraw(&node).await?,
+            _ => api.client().drain(&node).await?,
+        })
+    };
     Ok((StatusCode::ACCEPTED, Json(api.audited(&caller, &format!("drain {node}"), order).await?)))
 }
 

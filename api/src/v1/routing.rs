@@ -28,6 +28,8 @@ struct RoutesQuery {
     to: Option<String>,
     /// Only the node with this name.
     node: Option<String>,
+    /// Lists the routes of BGP peers that were not accepted, with the reasons.
+    refused: Option<bool>,
     /// Most routes of each node.
     #[param(minimum = 1, maximum = 1000, default = 100)]
     limit: Option<usize>,
@@ -44,7 +46,11 @@ async fn list_routes(
 ) -> Result<Json<RoutesReport>, Problem> {
     let to = parse_optional("to", query.to.as_deref())?;
     let limit = page_size(query.limit)?;
-    Ok(Json(api.paced(&caller, api.client().routes(query.node.as_deref(), to, limit)).await??))
+    let node = query.node.as_deref();
+    Ok(Json(match query.refused {
+        Some(true) => api.paced(&caller, api.client().refused_routes(node, to, limit)).await??,
+        _ => api.paced(&caller, api.client().routes(node, to, limit)).await??,
+    }))
 }
 
 #[derive(Deserialize, IntoParams)]

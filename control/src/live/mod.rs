@@ -15,6 +15,7 @@ pub(crate) mod meter;
 pub(crate) mod meter_claim;
 pub(crate) mod routing;
 pub(crate) mod routing_tables;
+pub(crate) mod sessions;
 mod shortages;
 pub(crate) mod top;
 

@@ -187,7 +187,30 @@ impl ClusterClient {
         to: Option<Destination>,
         limit: usize,
     ) -> Result<RoutesReport, RequestError> {
-        let answers = self.ask_routers(only, RoutingQuestion::Routes { to, limit }).await?;
+        self.list_routes(only, to, RoutingQuestion::Routes { to, limit }).await
+    }
+
+    /// Does the same for the routes of BGP peers that the nodes or the edge have not accepted.
+    ///
+    /// # Errors
+    /// If no node answers.
+    pub async fn refused_routes(
+        &self,
+        only: Option<&str>,
+        to: Option<Destination>,
+        limit: usize,
+    ) -> Result<RoutesReport, RequestError> {
+        let id = self.tenant.as_ref().map_or(0, |it| it.record.id);
+        self.list_routes(only, to, RoutingQuestion::RefusedRoutes { id, to, limit }).await
+    }
+
+    async fn list_routes(
+        &self,
+        only: Option<&str>,
+        to: Option<Destination>,
+        question: RoutingQuestion,
+    ) -> Result<RoutesReport, RequestError> {
+        let answers = self.ask_routers(only, question).await?;
         let merged = answers.merge(|state| &state.routes, RouteRow::clone).into_iter();
         let mut routes: Vec<_> =
             merged.map(|Merged { row, nodes }| SharedRoute { route: row, nodes }).collect();

@@ -78,7 +78,7 @@ impl RoutesReport {
                 self.nodes.label(&shared.nodes),
                 route.as_path.clone().unwrap_or_default(),
             ];
-            RoutingLine { cells, note: None }
+            RoutingLine { cells, note: route.refusal.clone() }
         });
         vec![RoutingTable {
             title: if self.routes.is_empty() { "No routes match" } else { "Routes" }.to_owned(),
@@ -114,6 +114,7 @@ impl NeighboursReport {
                 it.mtu.to_string(),
                 it.state.clone(),
                 self.nodes.label(&shared.nodes),
+                or_dash(it.role.as_ref()),
             ];
             RoutingLine { cells, note: None }
         });
@@ -136,7 +137,16 @@ impl NeighboursReport {
         vec![
             RoutingTable {
                 title: "Attachments".to_owned(),
-                columns: &["attachment", "zone", "interface", "VLAN", "MTU", "state", "nodes"],
+                columns: &[
+                    "attachment",
+                    "zone",
+                    "interface",
+                    "VLAN",
+                    "MTU",
+                    "state",
+                    "nodes",
+                    "role",
+                ],
                 rows: attachments.collect(),
             },
             RoutingTable {
@@ -161,14 +171,16 @@ fn peer_line(peer: &PeerRow) -> RoutingLine {
     let cells = vec![
         peer.address.to_string(),
         peer.attachment.clone(),
-        peer.asn.to_string(),
+        or_dash(Some(&peer.asn).filter(|asn| **asn != 0)),
         peer.state.clone(),
         seconds(peer.since_s),
         or_dash(peer.bfd.as_ref()),
         grouped(peer.accepted),
         grouped(peer.announced),
     ];
-    RoutingLine { cells, note: peer.last_error.as_ref().map(|it| format!("last error: {it}")) }
+    let withheld = peer.withheld.iter().map(|it| format!("does not get {it}"));
+    let notes = withheld.chain(peer.last_error.iter().map(|it| format!("last error: {it}")));
+    RoutingLine { cells, note: notes.reduce(|all, next| format!("{all}; {next}")) }
 }
 
 impl BgpReport {

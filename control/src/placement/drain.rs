@@ -11,6 +11,7 @@ use crate::schemas;
 use nearstate_placement::planning::forecast::settled_map;
 use nearstate_placement::planning::preferences::Preferences;
 use nearstate_placement::planning::rebalance::Handover;
+use nearstate_placement::system::records::RecordChange;
 use nearstate_placement::{Map, ShardPlacement};
 use nearstate_store::{NodeId, ShardId};
 use serde::Serialize;
@@ -142,9 +143,25 @@ impl ClusterClient {
     /// # Errors
     /// If the node is unknown or the last one, or the cluster does not take the order.
     pub async fn drain(&self, node: &str) -> Result<DrainReport, PlacementError> {
+        self.order_drain(node, &Preferences::set_drained(node, true)).await
+    }
+
+    /// Does the same, and lets the node withdraw its routes and leave the shared addresses.
+    ///
+    /// # Errors
+    /// As [`Self::drain`].
+    pub async fn drain_and_withdraw(&self, node: &str) -> Result<DrainReport, PlacementError> {
+        self.order_drain(node, &Preferences::set_withdrawn(node)).await
+    }
+
+    async fn order_drain(
+        &self,
+        node: &str,
+        order: &RecordChange,
+    ) -> Result<DrainReport, PlacementError> {
         let mut status = self.status().await?;
         DrainReport::new(&status, node)?;
-        self.change_records(&Preferences::set_drained(node, true)).await?;
+        self.change_records(order).await?;
         status.preferences.drained.insert(node.to_owned());
         DrainReport::new(&status, node)
     }

@@ -57,6 +57,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use tokio::sync::watch;
 
+/// A descriptor above those of the ports, and below the usual limit.
+const LISTENER_DESCRIPTOR: i32 = 1000;
+
 /// Starts a node, runs it until it ends, and removes its tables.
 pub(super) async fn run_node(
     mut config: NodeConfig,
@@ -430,7 +433,7 @@ impl Tasks<'_> {
             () = edge.run(state) => Ok(()),
             () = shard_count::run(state) => Ok(()),
             () = super::features::run(state) => Ok(()),
-            () = super::answers::ending::lost::run(state) => Ok(()),
+            () = super::answers::ending::run(state) => Ok(()),
             () = super::changes::cluster_level::tell_chains(state) => Ok(()),
             () = own_domain::run(state) => Ok(()),
             () = rebalancing::run(state) => Ok(()),
@@ -518,6 +521,10 @@ fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), NodeError> {
     #[expect(clippy::disallowed_methods, reason = "the edge")]
     let listener =
         TcpListener::bind(address).map_err(|source| NodeError::Listen { address, source })?;
+    // Linux closes the highest descriptors of a killed process first, and needs tens of
+    // milliseconds for each packet socket. The other nodes wait for the end of this listener.
+    let listener = rustix::io::fcntl_dupfd_cloexec(&listener, LISTENER_DESCRIPTOR)
+        .map_or(listener, TcpListener::from);
     let bound = listener.local_addr().map_err(|source| NodeError::Listen { address, source })?;
     Ok((listener, bound))
 }

@@ -261,6 +261,7 @@ fn prepare_router(
 ) -> Result<Arc<DetourTable>, NodeError> {
     router.set_chain_addresses(stages.router_addresses());
     router.set_topology(stages.topology());
+    super::features::routing::orders::tell_board(half.state(), &router.layout().board);
     let private = || DetourTable::private(stages.chain().slots(), half.state().tables.count());
     let table = match kernel.memory() {
         Some(memory) => memory.detours.clone(),

@@ -18,7 +18,7 @@ const UNTOLD: u32 = u32::MAX;
 #[derive(Clone, Debug)]
 pub(super) struct Facts {
     /// The level of the cluster. Functions that write newer entries share it.
-    level: Arc<AtomicU32>,
+    pub(super) level: Arc<AtomicU32>,
     limits: FirewallConfig,
     /// Whether the chain has functions of other programs.
     has_foreign: bool,

@@ -144,6 +144,7 @@ impl Chain {
         let timeouts = config.timeouts;
         let rules = config.rule_set()?;
         let uplinks = config.built_uplinks()?.into();
+        let facts = Facts::of(config)?;
         let topology = Topology { zones: rules.zones().cloned(), uplinks };
         let mut functions = Vec::with_capacity(config.functions.len() + 1);
         let mut pools = vec![];
@@ -156,9 +157,8 @@ impl Chain {
                 }
                 FunctionName::Nat => {
                     let section = config.nat.as_ref().ok_or_else(missing)?;
-                    let nat = parts::nat_with_pools(section, config, slots, given_pools)?
-                        .with_topology(&topology)
-                        .with_timeouts(timeouts);
+                    let nat = parts::nat_with_pools(section, config, slots, given_pools)?;
+                    let nat = nat.with_topology(&topology, &facts.level).with_timeouts(timeouts);
                     pools.extend(nat.rows().cloned());
                     let filter = NatFilter::new(&nat, section.filtering, timeouts);
                     functions.extend(filter.map(Function::NatFilter));
@@ -167,7 +167,7 @@ impl Chain {
                 FunctionName::Nat64 => {
                     let section = config.nat64.as_ref().ok_or_else(missing)?;
                     let nat = parts::nat64(section, config, slots, given_pools)?;
-                    let nat = nat.with_topology(&topology).with_timeouts(timeouts);
+                    let nat = nat.with_topology(&topology, &facts.level).with_timeouts(timeouts);
                     pools.extend(nat.rows().cloned());
                     let filter = NatFilter::new(&nat, section.filtering, timeouts);
                     functions.extend(filter.map(Function::Nat64Filter));
@@ -199,7 +199,7 @@ impl Chain {
             takes_detours: config.detours,
             program: None,
             topology,
-            facts: Facts::of(config)?,
+            facts,
         };
         chain.completed(config)
     }

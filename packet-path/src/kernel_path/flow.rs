@@ -6,8 +6,10 @@ use crate::packet::ends::Ends;
 use crate::packet::headers::ethernet::{self, HEADER_BYTES as IP_AT};
 use crate::packet::headers::{ipv4, ipv6, tcp, udp};
 use crate::packet::integers::{get_array, get_u16};
+use crate::router::Passage;
 use nearstate_placement::FlowTuple;
-use nearstate_store::{Address, Endpoint};
+use nearstate_placement::Side;
+use nearstate_store::{Address, Endpoint, TenantId};
 
 const MIX: u64 = 0x9e37_79b9_7f4a_7c15;
 /// A fingerprint covers these first bytes of a UDP payload, and the last word of a longer one.
@@ -79,6 +81,18 @@ impl Flow {
         let octets = &address.octets()[16 - bytes..];
         self.addresses[end as usize * bytes..][..bytes].copy_from_slice(octets);
         self.ports[end as usize * 2..][..2].copy_from_slice(&port.to_be_bytes());
+    }
+
+    /// Returns how the packets pass the chain, if they leave as another flow.
+    pub(super) fn passage(&self, tenant: TenantId, side: Side, leaves: &Self) -> Passage {
+        Passage {
+            tenant,
+            wire: self.wire,
+            side,
+            arrives: self.ends(),
+            leaves: leaves.ends(),
+            ports: leaves.ports,
+        }
     }
 
     pub(super) const fn is_tcp(&self) -> bool {

@@ -128,6 +128,9 @@ pub(super) struct Link {
     pub(super) ignores_drops: bool,
 }
 
+/// The bit above a hop's MTU.
+const FROM_NODE: u16 = 1 << 15;
+
 /// The words of a next hop.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HopWords<'a> {
@@ -144,13 +147,19 @@ pub(super) struct HopWay {
     pub(super) mac: MacAddress,
     pub(super) wire: Wire,
     pub(super) mtu: usize,
+    pub(super) is_from_node: bool,
 }
 
 impl HopWords<'_> {
     pub(super) fn load(self) -> Option<HopWay> {
         let way = self.way.load(Ordering::Acquire);
-        let mtu = (self.rest.load(Ordering::Acquire) as u16).into();
-        (way != 0).then_some(HopWay { mac: mac_of(way), wire: Wire((way >> WIRE_AT) as u16), mtu })
+        let rest = self.rest.load(Ordering::Acquire) as u16;
+        (way != 0).then_some(HopWay {
+            mac: mac_of(way),
+            wire: Wire((way >> WIRE_AT) as u16),
+            mtu: (rest & !FROM_NODE).into(),
+            is_from_node: rest & FROM_NODE != 0,
+        })
     }
 
     pub(super) fn account(self) -> u16 {
@@ -160,7 +169,9 @@ impl HopWords<'_> {
     /// Stores only what differs. A store takes the cache line from the program's processors.
     pub(super) fn store(self, hop: Option<Hop>, account: u16) {
         let way = hop.map_or(0, |hop| mac_word(hop.mac) | u64::from(hop.wire.0) << WIRE_AT);
-        let mtu = hop.map_or(0, |hop| u16::try_from(hop.mtu).unwrap_or(u16::MAX));
+        let mtu = hop.map_or(0, |hop| {
+            hop.mtu.min((!FROM_NODE).into()) as u16 | if hop.is_from_node { FROM_NODE } else { 0 }
+        });
         let rest = u32::from(mtu) | u32::from(account) << u16::BITS;
         if self.rest.load(Ordering::Relaxed) != rest {
             self.rest.store(rest, Ordering::Release);

@@ -55,7 +55,8 @@ pub(super) fn check(memory: &Memory, now: Time, line: &Line) -> Result<Cleared, 
         require(now < deadline, Doubt::Deadline)?;
         let detour = memory.detours.detour(now, slot, line.side).ok_or(Doubt::Detour)?;
         // The frame returns to the link that has carried it.
-        let hop = HopWay { mac: detour.to, wire: line.flow.wire, mtu: usize::MAX };
+        let hop =
+            HopWay { mac: detour.to, wire: line.flow.wire, mtu: usize::MAX, is_from_node: true };
         return Ok(Cleared { hop, is_detour: true, is_at_replica: false });
     }
     let hop = hop.ok_or(Doubt::Hop)?;
@@ -90,7 +91,7 @@ pub(super) fn forward(
     let is_detoured = header.destination() == node_mac && memory.detours.is_member(sender);
     let Cleared { hop, is_detour, .. } =
         translate(memory, now, frame, Arrived { wire, is_routed, is_detoured })?;
-    let source = if is_detour { node_mac } else { memory.macs(hop.wire.link())[0] };
+    let source = memory.macs(hop.wire.link())[usize::from(hop.is_from_node)];
     if is_detour {
         // The owner takes the hop.
     } else if is_v6 {

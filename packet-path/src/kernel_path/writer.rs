@@ -195,8 +195,7 @@ impl FlowWriter {
         let translated = Flow::of_tuple(flow.wire, leaves_as);
         let change = Change::between(&flow, &translated).ok()?;
         let side = frame.side;
-        let leaves = translated.ends();
-        let passage = Passage { tenant, wire: flow.wire, side, arrives: flow.ends(), leaves };
+        let passage = flow.passage(tenant, side, &translated);
         let PlacedHop { hop, epoch } = self.place_hop(tenant, hop_towards(passage)?)?;
         let new = Line { flow, side, change, reads, pipe: self.pipe, epoch, hop, is_young: true };
         let map = FlowMap(&self.memory);
@@ -264,8 +263,7 @@ impl FlowWriter {
         }
         for offer in self.offers.take() {
             let Offer { tenant, flow, side, change, .. } = offer;
-            let leaves = Change::apply(change, flow).ends();
-            let passage = Passage { tenant, wire: flow.wire, side, arrives: flow.ends(), leaves };
+            let passage = flow.passage(tenant, side, &Change::apply(change, flow));
             if let Some(Change::Detour(_)) = change {
                 self.write_line(now, offer, PlacedHop { hop: 0, epoch: self.epochs.default.epoch });
             } else if let Some(hop) = hop_towards(passage).and_then(|it| self.place_hop(tenant, it))

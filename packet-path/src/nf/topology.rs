@@ -11,6 +11,7 @@
 
 use crate::packet::prefix::Prefix;
 use crate::packet::prefix_ranges::PrefixRanges;
+use core::net::Ipv4Addr;
 use core::sync::atomic::{AtomicBool, Ordering};
 use nearstate_placement::Side;
 use nearstate_store::Address;
@@ -136,15 +137,41 @@ pub struct Uplink {
     /// The name of the attachment.
     pub attachment: String,
     pub sources: Vec<Prefix>,
+    pub terms: UplinkTerms,
     is_down: AtomicBool,
+    /// Whether a packet thread has got the answer to a probe in this round.
+    has_answer: AtomicBool,
+}
+
+/// How a chain uses an uplink.
+#[derive(Clone, Debug, Default)]
+#[doc(hidden)]
+pub struct UplinkTerms {
+    pub weight: Option<u8>,
+    pub is_backup: bool,
+    pub probes: Vec<Ipv4Addr>,
+    pub end_after_s: Option<u32>,
 }
 
 impl Uplink {
-    pub(crate) const fn new(attachment: String, sources: Vec<Prefix>) -> Self {
-        Self { attachment, sources, is_down: AtomicBool::new(false) }
+    pub(crate) fn new(attachment: String, sources: Vec<Prefix>) -> Self {
+        let (terms, is_down, has_answer) = Default::default();
+        Self { attachment, sources, terms, is_down, has_answer }
     }
 
-    /// Whether this node's router has no working default route by the attachment.
+    pub(crate) fn with(self, terms: UplinkTerms) -> Self {
+        Self { terms, ..self }
+    }
+
+    pub(crate) fn note_answer(&self) {
+        self.has_answer.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn take_answer(&self) -> bool {
+        self.has_answer.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether this node has no working default route by the attachment, or its probes fail.
     #[inline]
     pub fn is_down(&self) -> bool {
         self.is_down.load(Ordering::Relaxed)

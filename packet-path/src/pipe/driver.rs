@@ -36,6 +36,7 @@ use crate::pipe::{Output as _, Pipe, Stages, SteeredChain};
 use crate::port::Port;
 use crate::port::interface::InterfaceError;
 use crate::router::Router;
+use crate::router::election::Fitness;
 use crate::state::cluster::ClusterAccess;
 use crate::state::forwarding::Forwarding;
 use crate::state_access::StateAccess;
@@ -481,15 +482,22 @@ impl<S: StateAccess, C: Stages + 'static> Driver<S, C> {
         pipe.sweep_tenants();
         self.errands.run(&mut Edge { now, router, port: &mut **port, pool, pipe });
         link_follower::follow_links(&**port, router);
-        router.own.follow(now);
+        router.follow(now);
+        let is_stalled = announcer.is_stalled.load(Ordering::Relaxed);
+        let is_passable = down == 0 && !is_stalled && !announcer.is_cut_off.load(Ordering::Relaxed);
+        router.set_fitness(match is_passable {
+            _ if is_standby || is_stalled => Fitness::Deaf,
+            true => Fitness::Fit,
+            false => Fitness::Unfit,
+        });
         if !is_standby {
             pipe.refresh_kernel_hops(now, router, pool);
             router.probe_members(now, pool);
-            let is_stalled = announcer.is_stalled.load(Ordering::Relaxed);
             router.own.set_muted(is_stalled);
-            let is_cut_off = is_stalled || announcer.is_cut_off.load(Ordering::Relaxed);
-            let is_passable = down == 0 && !is_cut_off;
             links.follow_standing(now, Standing { is_passable, has_link_returned }, router, pool);
+        }
+        if router.follow_election(now) {
+            announcer.ring_all();
         }
     }
 
@@ -530,6 +538,9 @@ impl<S: StateAccess, C: Stages + 'static> Driver<S, C> {
     fn talk_to_siblings(&mut self, now: Time, is_standby: bool) -> bool {
         let Some(router) = &mut self.router else { return false };
         router.own.set_standby(is_standby);
+        if router.follow_election(now) {
+            self.announcer.ring_all();
+        }
         self.sibling.pass_on(&self.burst);
         self.sibling.hear(now, router, &mut self.pool)
     }
@@ -545,6 +556,9 @@ impl<S: StateAccess, C: Stages + 'static> Driver<S, C> {
     }
 
     fn next_deadline(&self) -> Option<Time> {
+        if self.router.as_ref().is_some_and(Router::has_election_news) {
+            return Some(Time(0));
+        }
         let of_router = self.router.as_ref().and_then(Router::next_deadline);
         self.pipe.next_deadline().into_iter().chain(of_router).min()
     }

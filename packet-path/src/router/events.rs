@@ -6,7 +6,24 @@ use crate::frame::{AttachmentId, FramePool, LinkNumber};
 use crate::nf::topology::Topology;
 use crate::port::LinkStatus;
 
+use nearstate_store::Time;
+
 impl Router {
+    /// Follows what other threads have found. Call this several times a second.
+    pub(crate) fn follow(&mut self, now: Time) {
+        self.own.follow(now);
+        if self.has_customers() {
+            self.tell_some_tenants(Vrf::has_new_next_hops, Vrf::watch_next_hops);
+        }
+    }
+
+    /// Tells the node's other threads which next hops of all tenants are silent.
+    pub(crate) fn report_silent_hops(&self) {
+        if self.own.role == super::Role::First {
+            self.own.layout.board.set_silent_hops(self.vrfs().flat_map(Vrf::silent_hops));
+        }
+    }
+
     /// Replaces the addresses of the chain after a change of the settings. The router announces the
     /// new ones.
     pub fn set_chain_addresses(&mut self, chain: ChainAddresses) {
@@ -38,6 +55,7 @@ impl Router {
     /// Starts again after a link has returned.
     #[doc(hidden)]
     pub fn on_link_return(&mut self) {
+        self.own.doubt_elections(Time(0));
         self.own.on_link_return();
         self.tell_tenants(Vrf::on_link_return);
     }
@@ -57,7 +75,8 @@ impl Router {
             let presence = self.own.presence;
             self.tell_tenants(|vrf| {
                 // The answer of another node makes a switch turn to it in each VLAN.
-                vrf.probing = (presence == Presence::Probing).then_some(AttachmentId(0));
+                vrf.probing =
+                    (presence == Presence::Probing && !vrf.elects()).then_some(AttachmentId(0));
                 vrf.presence = presence;
             });
         }
@@ -79,7 +98,8 @@ impl Router {
                     // No other node has answered, so this node takes the address back.
                     self.announce(pool);
                 }
-                self.own.probing = Some(AttachmentId(0));
+                // With an election, the hellos of the active node tell of it.
+                self.own.probing = (!self.own.elects()).then_some(AttachmentId(0));
                 self.own.go_on_announcing(pool);
             }
         }

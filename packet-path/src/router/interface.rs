@@ -1,9 +1,10 @@
 //! An attachment as one router knows it: its addresses, its present MTU, its side and its zone.
 
+use super::election::Duty;
 use super::layout::{Layout, UNTAGGED};
 use super::link_local;
 use crate::config::router::MTU_MIN;
-use crate::frame::{AttachmentId, Frame, LinkNumber};
+use crate::frame::{AttachmentId, Frame, LinkNumber, Wire};
 use crate::nf::topology::{Topology, ZoneId};
 use crate::packet::headers::ethernet::MacAddress;
 use nearstate_placement::Side;
@@ -27,6 +28,9 @@ pub struct Interface {
     pub(crate) shared_mac: MacAddress,
     /// Ethernet address that only this node uses.
     pub(crate) node_mac: MacAddress,
+    /// The one of these two that the node's frames come from.
+    pub(crate) source_mac: MacAddress,
+    pub duty: Duty,
     /// MTU of the link.
     pub mtu: usize,
     /// Longest IPv6 packet that is sent unfragmented if it was translated from IPv4 without "don't
@@ -40,12 +44,19 @@ pub struct Interface {
     pub(crate) is_down: bool,
     /// Whether an answer has arrived at the node's own Ethernet address.
     pub(super) is_node_mac_delivered: bool,
-    /// Source address of ICMP errors, for IPv4 and IPv6.
+    /// The first addresses of the attachment.
     pub(super) v4: Option<Address>,
     pub(super) v6: Address,
+    /// The sources of ICMP errors.
+    pub(super) errors_v4: Option<Address>,
+    pub(super) errors_v6: Address,
 }
 
 impl Interface {
+    pub(super) const fn wire(&self) -> Wire {
+        Wire::new(self.link, self.vlan)
+    }
+
     /// Whether the node uses only the shared Ethernet address.
     pub(super) fn has_one_mac(&self) -> bool {
         self.node_mac == self.shared_mac
@@ -64,7 +75,7 @@ impl Interface {
         self.mtu_from_ipv4 = self.mtu_wanted.unwrap_or(MTU_MIN).min(link);
     }
 
-    /// Returns the attachment with a number of the layout. Its MTU is not set yet.
+    /// Returns the attachment with a number of the layout. It lacks its MTU and sources of errors.
     pub(super) fn new(id: AttachmentId, layout: &Layout, topology: &Topology) -> Self {
         let attachment = layout.attachment(id);
         let link = attachment.and_then(|it| layout.link(it.link));
@@ -80,12 +91,16 @@ impl Interface {
             zone: attachment.and_then(|it| topology.zones.as_ref()?.named(&it.zone)),
             shared_mac,
             node_mac: link.map_or(shared_mac, |link| link.node_mac),
+            source_mac: shared_mac,
+            duty: Duty::Active,
             mtu: 0,
             mtu_from_ipv4: 0,
             mtu_wanted: attachment.and_then(|it| it.config.mtu),
             clamp_mss_to: None,
             is_down: false,
             is_node_mac_delivered: false,
+            errors_v4: None,
+            errors_v6: link_local(shared_mac),
             v4: addresses.clone().find(is_v4),
             v6: addresses.find(|address| !is_v4(address)).unwrap_or(link_local(shared_mac)),
         }

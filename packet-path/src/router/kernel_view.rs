@@ -20,6 +20,8 @@ pub(crate) struct Passage {
     pub(crate) side: Side,
     pub(crate) arrives: Ends<Address>,
     pub(crate) leaves: Ends<Address>,
+    /// The ports with which they leave.
+    pub(crate) ports: [u8; 4],
 }
 
 /// A neighbour of the node's router, or of a tenant's.
@@ -42,6 +44,8 @@ pub(crate) struct Hop {
     pub(crate) mac: MacAddress,
     pub(crate) wire: Wire,
     pub(crate) mtu: usize,
+    /// Whether frames leave from the node's own Ethernet address, and not from the shared one.
+    pub(crate) is_from_node: bool,
 }
 
 impl Hop {
@@ -49,7 +53,13 @@ impl Hop {
     pub(crate) fn without_router(passage: Passage) -> Self {
         let side = passage.side.opposite();
         let neighbour = Neighbour::of_node(Station::new(side, Address::v4([0; 4])));
-        Self { neighbour, mac: MacAddress::BROADCAST, wire: side.into(), mtu: FRAME_BYTES }
+        Self {
+            neighbour,
+            mac: MacAddress::BROADCAST,
+            wire: side.into(),
+            mtu: FRAME_BYTES,
+            is_from_node: false,
+        }
     }
 }
 
@@ -59,9 +69,9 @@ impl Router {
         if passage.tenant != Mark::CLUSTER {
             return self.hop_of_tenant(passage);
         }
-        let Passage { wire, side, arrives, leaves, .. } = passage;
+        let Passage { wire, side, arrives, .. } = passage;
         (self.own.side_from(wire, arrives)? == side)
-            .then(|| self.own.own_hop(side.opposite(), leaves))?
+            .then(|| self.own.own_hop(side.opposite(), &passage))?
     }
 
     /// Returns the way that packets to a neighbour take now.
@@ -96,11 +106,12 @@ impl Vrf {
     }
 
     /// Returns the neighbour of this router that gets the packets which the chain sends to a side.
-    pub(super) fn own_hop(&self, side: Side, ends: Ends<Address>) -> Option<Hop> {
+    pub(super) fn own_hop(&self, side: Side, passage: &Passage) -> Option<Hop> {
+        let ends = passage.leaves;
         if self.is_external(&ends.destination) {
             return None;
         }
-        self.own_hop_at(self.choose(side, || ends.source, &ends.destination)?.hop)
+        self.own_hop_at(self.choose(side, passage, &ends.destination)?.hop)
     }
 
     fn own_hop_at(&self, station: Station) -> Option<Hop> {
@@ -111,7 +122,8 @@ impl Vrf {
         Some(Hop {
             neighbour,
             mac,
-            wire: Wire::new(interface.link, interface.vlan),
+            wire: interface.wire(),
+            is_from_node: interface.source_mac != interface.shared_mac,
             mtu: interface.mtu,
         })
     }

@@ -120,12 +120,12 @@ pub(super) fn write_arp_request(
     message.fill(arp::REQUEST, sender, (wanted, MacAddress([0; 6])));
 }
 
-/// Addresses an ARP reply to all nodes. It goes to the group form of the `shared` address, which
+/// Addresses a reply to all nodes. It goes to the group form of the `shared` address, which
 /// switches flood and the cards of hosts ignore.
 pub(super) fn relay(frame: &mut Frame, node: MacAddress, shared: MacAddress) {
     let mut destination = shared;
     destination.0[0] |= 1;
-    write_ethernet_header(frame, Ends { source: node, destination }, ethernet::TYPE_ARP);
+    super::write_macs(frame, node, destination);
 }
 
 /// Replaces a neighbour solicitation with its advertisement. If the sender has no address yet,
@@ -174,6 +174,34 @@ pub(super) fn write_ipv6_header(bytes: &mut [u8], ends: Ends<Ipv6Addr>, protocol
     packet.set_destination(ends.destination);
 }
 
+/// Does the same for IPv4.
+fn write_ipv4_header(bytes: &mut [u8], ends: Ends<Ipv4Addr>, protocol: u8) {
+    let length = bytes.len() as u16;
+    bytes[..ipv4::HEADER_BYTES].fill(0);
+    let mut packet = Ipv4Packet::new_unchecked(bytes);
+    packet.set_header_len(ipv4::HEADER_BYTES);
+    packet.set_service(NETWORK_CONTROL);
+    packet.set_total_len(length);
+    packet.set_ttl(neighbour::HOP_LIMIT);
+    packet.set_protocol(protocol);
+    packet.set_source(ends.source);
+    packet.set_destination(ends.destination);
+    packet.fill_checksum();
+}
+
+/// Writes an echo request behind the Ethernet header. No mapping of a NAT has its identifier.
+pub(super) fn write_ping(frame: &mut Frame, ends: Ends<Ipv4Addr>, sequence: u16, payload: &[u8]) {
+    let [high, low] = sequence.to_be_bytes();
+    let header = [icmp::ECHO_REQUEST, 0, 0, 0, 0, 1, high, low];
+    frame.len = (IP_AT + ipv4::HEADER_BYTES + header.len() + payload.len()) as u16;
+    let bytes = &mut frame.as_mut_slice()[IP_AT..];
+    write_ipv4_header(bytes, ends, ipv4::PROTOCOL_ICMP);
+    let message = &mut bytes[ipv4::HEADER_BYTES..];
+    message[..header.len()].copy_from_slice(&header);
+    message[header.len()..].copy_from_slice(payload);
+    IcmpMessage::new_unchecked(message).fill_checksum();
+}
+
 /// Writes a packet of BFD behind the Ethernet header (RFC 5881).
 pub(super) fn write_bfd(frame: &mut Frame, ends: Ends<Address>, source_port: u16, payload: &[u8]) {
     let v4 = ends.source.ipv4().zip(ends.destination.ipv4());
@@ -184,15 +212,7 @@ pub(super) fn write_bfd(frame: &mut Frame, ends: Ends<Address>, source_port: u16
     bytes.fill(0);
     let [source, destination] = [ends.source, ends.destination].map(|address| address.octets());
     let sum = if let Some((from, to)) = v4 {
-        let mut packet = Ipv4Packet::new_unchecked(&mut *bytes);
-        packet.set_header_len(ipv4::HEADER_BYTES);
-        packet.set_service(NETWORK_CONTROL);
-        packet.set_total_len((ip_bytes + udp_bytes) as u16);
-        packet.set_ttl(neighbour::HOP_LIMIT);
-        packet.set_protocol(udp::PROTOCOL);
-        packet.set_source(from);
-        packet.set_destination(to);
-        packet.fill_checksum();
+        write_ipv4_header(bytes, Ends { source: from, destination: to }, udp::PROTOCOL);
         pseudo_header(&from.octets(), &to.octets(), udp::PROTOCOL, udp_bytes)
     } else {
         let ends = Ends { source: source.into(), destination: destination.into() };

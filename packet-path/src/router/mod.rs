@@ -8,7 +8,7 @@
 //! `events` find the VRFs that a call concerns.
 //!
 //! All nodes of a cluster form one router. On each attachment they share an Ethernet address and IP
-//! addresses. Every node answers ARP requests and neighbour solicitations for these addresses and
+//! addresses. The active node (`election`) answers ARP and neighbour discovery for these and
 //! for the chain's external addresses. Each node has its own table of neighbours ([`neighbours`]).
 //!
 //! **Invariant:** All nodes give the same answer for a shared address, so the first one may win.
@@ -34,9 +34,12 @@ pub mod detours;
 #[doc(hidden)]
 pub mod edge;
 #[doc(hidden)]
+pub mod election;
+#[doc(hidden)]
 pub mod ended;
 mod errors;
 mod events;
+mod flow_hash;
 mod interface;
 mod kernel_view;
 #[doc(hidden)]
@@ -155,6 +158,8 @@ pub struct Router {
     detours: Option<Arc<DetourTable>>,
     ended: EndedConnections,
     transports: edge::Transports,
+    /// The changes of the election that the VRFs have followed.
+    election_changes: u64,
 }
 
 impl Router {
@@ -200,6 +205,7 @@ impl Router {
             detours: None,
             ended: EndedConnections::default(),
             transports: edge::Transports::default(),
+            election_changes: 0,
         }
     }
 
@@ -211,7 +217,7 @@ impl Router {
     #[must_use]
     pub fn fresh(&self) -> Self {
         let mut copy = self.copy(Role::Copy, 0);
-        copy.own.gateways.believe_reports();
+        copy.own.believe_reports();
         copy
     }
 
@@ -344,7 +350,7 @@ fn source(frame: &Frame) -> Address {
 }
 
 /// Whether the other packet threads of a node need a frame: it tells or asks for the Ethernet
-/// address of a neighbour, or belongs to BFD.
+/// address of a neighbour, or belongs to BFD or the election.
 #[inline]
 pub(crate) fn is_neighbour_message(frame: &[u8]) -> bool {
     let Some((header, packet)) = frame.split_first_chunk::<IP_AT>() else { return false };
@@ -355,7 +361,7 @@ pub(crate) fn is_neighbour_message(frame: &[u8]) -> bool {
         },
         kind => (kind, packet),
     };
-    if peers::is_bfd(kind, packet) {
+    if peers::is_bfd(kind, packet) || election::is_election(kind, packet) {
         return true;
     }
     match packet.first_chunk::<{ ipv6::HEADER_BYTES }>() {

@@ -104,6 +104,12 @@ impl Station {
         Self { attachment: attachment.into(), address }
     }
 
+    /// Whether this stands for the next hop of a route that discards its packets.
+    #[inline]
+    pub fn is_blackhole(self) -> bool {
+        self.address == Address::v4([0; 4])
+    }
+
     /// Multiplies two keyed words. This is enough for a hash that only selects a place in a table.
     #[inline]
     pub(crate) fn hash(self, key: u64) -> u64 {

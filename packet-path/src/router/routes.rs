@@ -1,7 +1,7 @@
 //! The static routes: the networks of the attachments, and those behind gateways.
 //!
 //! The longest matching prefix wins. Of several routes to one prefix, the first with a gateway that
-//! answers wins.
+//! answers wins. If it has a weight, it shares the flows with the others that have one.
 
 use crate::config::router::RouterSide;
 use crate::frame::AttachmentId;
@@ -9,6 +9,7 @@ use crate::packet::prefix::Prefix;
 use crate::packet::prefix_ranges::PrefixRanges;
 use crate::router::neighbours::Station;
 use crate::router::vrf::gateways::Reach;
+use crate::weights::by_weight;
 use nearstate_store::Address;
 
 /// A route of the configuration.
@@ -18,6 +19,8 @@ pub(crate) struct Route {
     pub(crate) attachment: AttachmentId,
     /// The gateway; `None` if the destination is on the link.
     pub(crate) via: Option<Address>,
+    /// Its share of the flows, or 0.
+    pub(crate) weight: u8,
     /// The router's address in the network, if that is on the link.
     own: Option<Address>,
 }
@@ -47,9 +50,12 @@ impl Routes {
     pub(super) fn new<'a>(all: impl Iterator<Item = (AttachmentId, &'a RouterSide)>) -> Self {
         let mut entries = Vec::new();
         for (attachment, RouterSide { addresses, routes, .. }) in all {
-            let mut add = |to, via, own| entries.push(Route { to, attachment, via, own });
-            addresses.iter().for_each(|own| add(own.network, None, Some(own.address.into())));
-            routes.iter().for_each(|route| add(route.to, Some(route.via.into()), None));
+            let mut add =
+                |to, via, weight, own| entries.push(Route { to, attachment, via, weight, own });
+            addresses.iter().for_each(|own| add(own.network, None, 0, Some(own.address.into())));
+            routes
+                .iter()
+                .for_each(|route| add(route.to, Some(route.via.into()), route.weight, None));
         }
         entries.sort_by_key(|route| (route.to.address(), route.to.length()));
         let groups: Vec<Box<[Route]>> =
@@ -74,22 +80,20 @@ impl Routes {
         place.0.and_then(|at| self.has_own.get(at)).is_none_or(|has_own| *has_own)
     }
 
-    /// Returns the best of those routes to a destination that lead to an admitted attachment.
+    /// Returns the best of those routes to a destination that the caller admits.
     #[inline]
     pub(super) fn best(
         &self,
         place: Place,
-        admits: impl Fn(AttachmentId) -> bool,
+        admits: impl Fn(&Route) -> bool,
         reach: impl Fn(Station) -> Reach,
+        flow: impl Fn() -> u64,
     ) -> Option<&Route> {
         let mut at = place.0?;
         loop {
             let found = match &**self.groups.get(at)? {
-                [only] => admits(only.attachment).then_some(only),
-                several => {
-                    let admitted = several.iter().filter(|route| admits(route.attachment));
-                    admitted.min_by_key(|route| route.gateway().map(&reach))
-                }
+                [only] => admits(only).then_some(only),
+                several => among(several.iter().filter(|it| admits(it)), &reach, &flow),
             };
             if found.is_some() {
                 return found;
@@ -142,6 +146,21 @@ impl Routes {
         let network = self.network_of(neighbour);
         network.is_some_and(|route| !is_network_or_broadcast(&route.to, &neighbour.address))
     }
+}
+
+/// Chooses among the routes to one prefix.
+#[inline]
+fn among<'a>(
+    routes: impl Iterator<Item = &'a Route> + Clone,
+    reach: impl Fn(Station) -> Reach,
+    flow: impl Fn() -> u64,
+) -> Option<&'a Route> {
+    let reach = |route: &&Route| route.gateway().map(&reach);
+    let first = routes.clone().min_by_key(reach)?;
+    if first.weight == 0 {
+        return Some(first);
+    }
+    by_weight(routes, |it| it.weight.into(), |it| reach(it) == reach(&first), flow())
 }
 
 /// Whether an IPv4 address is the network or broadcast address of its network. Routers do not

@@ -3,6 +3,7 @@
 mod advertising;
 mod attachments;
 mod edges;
+mod election;
 mod ended;
 mod link_changes;
 mod next_hops;

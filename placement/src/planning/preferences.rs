@@ -20,6 +20,8 @@ pub const DOMAIN_BYTES_MAX: usize = 63;
 const DOMAINS: &str = "transient/placement/domains/";
 /// Prefix of the records that mark nodes as drained.
 const DRAINED: &str = "placement/drained/";
+/// Prefix of the records that let drained nodes attract no traffic.
+const WITHDRAWN: &str = "placement/withdrawn/";
 /// Key of the record with the [`ChosenOwners`].
 const OWNERS: &str = "transient/placement/owners";
 /// Key of the record with the name of the chosen owner of the system shard.
@@ -87,7 +89,20 @@ impl Preferences {
 
     /// Returns the change that drains a node, or ends its drain.
     pub fn set_drained(node: &str, is_drained: bool) -> RecordChange {
-        set(&format!("{DRAINED}{node}"), is_drained.then_some(true))
+        let change = set(&format!("{DRAINED}{node}"), is_drained.then_some(true));
+        if is_drained { change } else { change.delete(format!("{WITHDRAWN}{node}")) }
+    }
+
+    /// Returns the change that drains a node, and lets it withdraw its routes.
+    #[doc(hidden)]
+    pub fn set_withdrawn(node: &str) -> RecordChange {
+        Self::set_drained(node, true).put(format!("{WITHDRAWN}{node}"), &true)
+    }
+
+    /// Whether a node must attract no traffic. The `undrain` of any release ends that.
+    #[doc(hidden)]
+    pub fn is_withdrawn(records: &Records, node: &str) -> bool {
+        [DRAINED, WITHDRAWN].iter().all(|it| records.get(&format!("{it}{node}")) == Some(true))
     }
 
     /// Returns the change that records the owners of a rebalance.

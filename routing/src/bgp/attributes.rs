@@ -68,8 +68,8 @@ impl AsPath {
         self.0.first().copied().unwrap_or(0)
     }
 
-    pub(crate) fn contains(&self, asn: u32) -> bool {
-        self.0.contains(&asn)
+    pub(crate) fn count(&self, asn: u32) -> usize {
+        self.0.iter().filter(|it| **it == asn).count()
     }
 
     pub(crate) fn prepend(&mut self, asn: u32, times: usize) {

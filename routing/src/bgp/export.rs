@@ -9,6 +9,7 @@ use super::update::{
 use super::{AS_TRANS, DEFAULT_PREFERENCE, Kind, MESSAGE_BYTES_MAX, afi, message, safi};
 use crate::config::{COMMUNITIES_MAX, PeerConfig};
 use crate::neighbour::{Family, is_link_local};
+use crate::policy::Actions;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -34,10 +35,11 @@ impl Export {
         dialect: Dialect,
         family: Family,
         has_extended_next_hop: bool,
+        actions: &Actions,
     ) -> Option<Self> {
         let next_hop = NextHop::own(config, family, has_extended_next_hop)?;
         let own = Attributes { local_preference: config.local_preference, ..Attributes::default() };
-        Some(Self::of(&own.for_peer(asn, config, dialect), dialect, family, next_hop))
+        Some(Self::of(&own.for_peer(asn, config, dialect, actions), dialect, family, next_hop))
     }
 
     pub(crate) fn of(route: &Attributes, dialect: Dialect, family: Family, hop: NextHop) -> Self {
@@ -109,14 +111,26 @@ impl Export {
 
 impl Attributes {
     /// Returns the attributes as a peer gets them (RFC 4271, 5.1).
-    pub(crate) fn for_peer(mut self, asn: u32, config: &PeerConfig, dialect: Dialect) -> Self {
+    pub(crate) fn for_peer(
+        mut self,
+        asn: u32,
+        config: &PeerConfig,
+        dialect: Dialect,
+        actions: &Actions,
+    ) -> Self {
         self.add_communities(&config.communities[..config.communities.len().min(COMMUNITIES_MAX)]);
+        self.add_communities(&actions.communities);
+        let med = actions.med.or(config.med);
         if dialect.is_internal {
-            self.local_preference.get_or_insert(DEFAULT_PREFERENCE);
-            self.med = config.med.or(self.med);
+            let preference = actions.local_preference.or(self.local_preference);
+            // The other routers of the AS must leave the path too (RFC 8326, 4.1).
+            self.local_preference =
+                Some(if self.is_draining() { 0 } else { preference.unwrap_or(DEFAULT_PREFERENCE) });
+            self.med = med.or(self.med);
         } else {
-            self.path.prepend(asn, 1 + usize::from(config.prepend));
-            (self.local_preference, self.med) = (None, config.med);
+            let copies = 1 + usize::from(actions.prepend.unwrap_or(config.prepend));
+            self.path.prepend(config.local_as.unwrap_or(asn), copies);
+            (self.local_preference, self.med) = (None, med);
         }
         self
     }

@@ -6,6 +6,7 @@
 
 mod attributes;
 mod export;
+mod import;
 mod notification;
 mod open;
 mod prefixes;
@@ -20,7 +21,7 @@ pub(crate) use export::{Export, PREFIXES_PER_UPDATE, withdrawal, withdrawals};
 pub(crate) use notification::Notification;
 pub(crate) use open::{Exceptions, Open, Restart};
 pub(crate) use prefixes::{Prefixes, Route};
-pub(crate) use update::{Dialect, NextHop, Update};
+pub(crate) use update::{Dialect, NextHop, Reach, Update};
 
 pub(crate) const HEADER_BYTES: usize = 19;
 const MESSAGE_BYTES_MAX: usize = 4096;

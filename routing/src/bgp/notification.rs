@@ -33,6 +33,7 @@ impl Notification {
     pub(crate) const TOO_MANY_PREFIXES: Self = Self::new(CEASE, 1);
     pub(crate) const SHUTDOWN: Self = Self::new(CEASE, 2);
     pub(crate) const DECONFIGURED: Self = Self::new(CEASE, 3);
+    pub(crate) const RESET: Self = Self::new(CEASE, 4);
     pub(crate) const RECONFIGURED: Self = Self::new(CEASE, 6);
     pub(crate) const COLLISION: Self = Self::new(CEASE, 7);
     pub(crate) const HARD_RESET: Self = Self::new(CEASE, 9);

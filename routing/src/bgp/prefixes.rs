@@ -37,6 +37,25 @@ impl Route {
         1 + front_bytes(family) + usize::from(family.default_route().max_prefix_len() / 8)
     }
 
+    /// Splits off the first route of a list. One with several labels gets none.
+    fn take(family: Family, list: &mut &[u8]) -> Option<Self> {
+        let bits = usize::from(*list.split_off_first()?);
+        let whole = list.split_off(..bits.div_ceil(8))?;
+        let further = further_label_bytes(family, bits, whole);
+        let (front, bytes) = whole.split_at_checked(front_bytes(family) + further)?;
+        let mut octets = [0; 16];
+        octets.get_mut(..bytes.len())?.copy_from_slice(bytes);
+        let address = match family.is_ipv6() {
+            false => IpAddr::from(*octets.first_chunk::<4>()?),
+            true => IpAddr::from(octets),
+        };
+        let prefix = IpNet::new(address, bits.checked_sub(8 * front.len())? as u8).ok()?.trunc();
+        let label = |&[a, b, c]: &[u8; 3]| Label::from_bits(u32::from_be_bytes([0, a, b, c]) >> 4);
+        let label = front.first_chunk().filter(|_| further == 0).map(label);
+        let distinguisher = front[further..].last_chunk().copied().map_or(0, u64::from_be_bytes);
+        Some(Self { prefix, label, distinguisher: Distinguisher(distinguisher) })
+    }
+
     pub(super) fn write(&self, family: Family, out: &mut Vec<u8>) {
         let length = self.prefix.prefix_len();
         out.push(8 * front_bytes(family) as u8 + length);
@@ -64,12 +83,9 @@ pub(crate) struct Prefixes<'a> {
 
 impl<'a> Prefixes<'a> {
     pub(super) fn new(family: Family, bytes: &'a [u8]) -> Option<Self> {
-        let shortest = 8 * front_bytes(family) as u8;
-        let lengths = shortest..=shortest + family.default_route().max_prefix_len();
         let mut rest = bytes;
-        while let Some(length) = rest.split_off_first() {
-            rest.split_off(..usize::from(length.div_ceil(8)))
-                .filter(|_| lengths.contains(length))?;
+        while !rest.is_empty() {
+            Route::take(family, &mut rest)?;
         }
         Some(Self { family, bytes })
     }
@@ -80,22 +96,24 @@ impl<'a> Prefixes<'a> {
 
     pub(crate) fn routes(self) -> impl Iterator<Item = Route> {
         let mut rest = self.bytes;
-        std::iter::from_fn(move || {
-            let length = *rest.split_off_first()?;
-            let whole = rest.split_off(..usize::from(length.div_ceil(8)))?;
-            let (front, bytes) = whole.split_at_checked(front_bytes(self.family))?;
-            let mut octets = [0; 16];
-            octets[..bytes.len()].copy_from_slice(bytes);
-            let address = match self.family.is_ipv6() {
-                false => IpAddr::from(*octets.first_chunk::<4>()?),
-                true => IpAddr::from(octets),
-            };
-            let prefix = IpNet::new(address, length - 8 * front.len() as u8).ok()?.trunc();
-            let label =
-                |&[a, b, c]: &[u8; 3]| Label::from_bits(u32::from_be_bytes([0, a, b, c]) >> 4);
-            let bits = front.last_chunk().copied().map_or(0, u64::from_be_bytes);
-            let label = front.first_chunk().map(label);
-            Some(Route { prefix, label, distinguisher: Distinguisher(bits) })
-        })
+        std::iter::from_fn(move || Route::take(self.family, &mut rest))
     }
+}
+
+/// Returns the bytes of the labels beyond the first in a route of `bits` bits.
+///
+/// Some speakers send stacks unasked. RFC 8277 says to ignore the bit that ends a stack, so that
+/// bit counts only if the route makes no sense with one label.
+fn further_label_bytes(family: Family, bits: usize, route: &[u8]) -> usize {
+    const DISTINGUISHER_KINDS: [&[u8]; 3] = [&[0, 0], &[0, 1], &[0, 2]];
+    let kind = route.get(LABEL_BYTES..LABEL_BYTES + 2).filter(|_| family.is_vpn());
+    let is_sensible = bits.div_ceil(8) < Route::bytes_max(family)
+        && kind.is_none_or(|it| DISTINGUISHER_KINDS.contains(&it));
+    if is_sensible || !family.has_labels() {
+        return 0;
+    }
+    let mut labels = route.as_chunks::<LABEL_BYTES>().0.iter();
+    let bottom = labels.position(|[.., last]| u32::from(*last) & BOTTOM_OF_STACK != 0);
+    let bytes = bottom.map(|at| at * LABEL_BYTES);
+    bytes.filter(|it| 8 * (it + front_bytes(family)) <= bits).unwrap_or(0)
 }

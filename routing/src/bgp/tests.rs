@@ -109,7 +109,9 @@ fn the_longest_announcement_fits_and_is_read_back() {
     (config.prepend, config.med) = (255, Some(1));
     let prefixes = ["2001:db8::1/128".parse().unwrap(); PREFIXES_PER_UPDATE];
     for dialect in [SHORT, EXTERNAL] {
-        let export = Export::new(70_000, &config, dialect, Family::Ipv6, false).unwrap();
+        let export =
+            Export::new(70_000, &config, dialect, Family::Ipv6, false, &crate::policy::NO_ACTIONS)
+                .unwrap();
         let message = export.announcement(&prefixes);
         let update = Update::parse(&message[HEADER_BYTES..], dialect).unwrap();
         assert_eq!(update.attributes.path.to_string(), ["70000"; 256].join(" "));
@@ -153,10 +155,30 @@ fn a_repeated_large_community_is_sent_and_shown_once() {
     let mut config = PeerConfig::new(Neighbour { link: LinkId(0), address }, 1, address);
     let [once, twice] = [1, 2].map(|count| {
         config.communities = vec![Community::Large([1, 2, 3]); count];
-        Export::new(1, &config, EXTERNAL, Family::Ipv4, false)
+        Export::new(1, &config, EXTERNAL, Family::Ipv4, false, &crate::policy::NO_ACTIONS)
     });
     assert_eq!(once, twice);
     let message = update_of(&format!("OPH c02018 {}", "00000007".repeat(6)), PREFIX);
     let update = Update::parse(&message[HEADER_BYTES..], EXTERNAL).unwrap();
     assert!(update.attributes.communities().eq([Community::Large([7; 3])]));
+}
+
+#[test]
+fn a_stack_of_labels_costs_only_its_route() {
+    for (family, stacked, single) in [
+        (Family::Ipv4Labelled, "50 00bb80 00bb91 0aff0007", "38 00bb80 0aff0107"),
+        (
+            Family::Vpnv6,
+            "90 00bb80 00bb91 0000fde800000001 20010db8",
+            "78 00bb81 0000fde800000001 20010db9",
+        ),
+    ] {
+        let list = bytes(&[stacked, single].concat());
+        let routes = Prefixes::new(family, &list).unwrap().routes();
+        assert!(
+            routes
+                .map(|it| (it.prefix.prefix_len(), it.label.is_some()))
+                .eq([(32, false), (32, true)])
+        );
+    }
 }

@@ -9,7 +9,7 @@
 //!
 //! Only the speaker reads BGP. So neither a malformed message nor another codec changes a replica.
 
-use super::plan::{CorePlan, TablePlan};
+use super::plan::{CorePlan, PeerOptions, TablePlan};
 use crate::bfd;
 use crate::bgp::{Attributes, Exceptions};
 use crate::names::{Distinguisher, Label, TableId};
@@ -24,7 +24,7 @@ const VERSION: u8 = 1;
 const IS_FIRST: u8 = 1;
 const IS_LAST: u8 = 2;
 const HEAD_BYTES: usize = 6;
-/// The level of the cluster from which records have [`Change::Exceptions`].
+/// The level of the cluster from which records have [`Change::Exceptions`] and later variants.
 pub(super) const EXCEPTIONS_LEVEL: u32 = 3;
 /// The most bytes of an entry. Other entries of its shard wait behind it.
 pub const ENTRY_BYTES_MAX: usize = 128 << 10;
@@ -164,6 +164,19 @@ pub(super) enum Change {
     },
     /// What the peer of a source has said about single families, from [`EXCEPTIONS_LEVEL`] on.
     Exceptions(SourceId, Exceptions),
+    /// A table with the options of each of its peers.
+    TableWithOptions(TableId, Box<TablePlan>, Vec<PeerOptions>),
+}
+
+impl Change {
+    /// Returns the change that sets a table. It has the released form if that loses nothing.
+    pub(super) fn of_table(id: TableId, plan: &TablePlan) -> Self {
+        let options: Vec<_> = plan.peers.iter().map(|peer| peer.options.clone()).collect();
+        match options.iter().all(|it| *it == PeerOptions::default()) {
+            true => Self::Table(id, Some(plan.clone().into())),
+            false => Self::TableWithOptions(id, plan.clone().into(), options),
+        }
+    }
 }
 
 /// Why a node cannot follow the routing log.

@@ -71,6 +71,10 @@ impl Hop for Way {
         }
     }
 
+    fn is_neighbour(self) -> bool {
+        matches!(self, Self::Neighbour(_) | Self::Core { .. })
+    }
+
     fn link(self) -> Option<LinkId> {
         None
     }

@@ -3,18 +3,20 @@
 //! **Invariant:** A segment leaves only when the log has all that it tells the peer. Test:
 //! `sessions_and_routes_survive_any_number_of_takeovers`.
 
-use super::change::{Entry, Unreadable, entries_of};
+use super::change::{EXCEPTIONS_LEVEL, Entry, PeerId, Unreadable, entries_of};
 use super::forwarding::Forwarding;
 use super::plan::Plan;
 use super::report::{PathReport, SessionReport, TableReport};
 use super::speaker::{Keys, Orders, Packet, Sealed, Speaker};
 use super::state::{FIRST_ENTRY, State};
 use crate::names::TableId;
+use crate::neighbour::Neighbour;
 use crate::random::Random;
-use crate::report::{Event, RouteQuery};
+use crate::report::{Event, RefusedRoute, RouteQuery};
 use crate::time::Instant;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// The log may always have this many bytes of changes beside the state.
@@ -101,9 +103,32 @@ impl Edge {
     }
 
     /// Sets the plan that this node writes to the log while it speaks. `None` leaves the log's.
-    pub fn set_plan(&mut self, plan: Option<Plan>) {
+    pub fn set_plan(&mut self, mut plan: Option<Plan>) {
+        if self.orders.level < EXCEPTIONS_LEVEL {
+            let tables = plan.iter_mut().flat_map(|plan| plan.tables.values_mut());
+            tables.flat_map(|it| &mut it.peers).for_each(|peer| peer.options = Default::default());
+        }
         self.orders.revision += u64::from(self.orders.plan != plan);
         self.orders.plan = plan;
+    }
+
+    /// Names the peers that an operator wants no session with. The link of each is its table.
+    #[doc(hidden)]
+    pub fn set_shut(&mut self, shut: BTreeSet<Neighbour>) {
+        self.orders.shut = shut;
+    }
+
+    /// Ends a session, so that a new one begins. Returns whether this node speaks with that peer.
+    #[doc(hidden)]
+    pub fn clear(&mut self, now: Instant, table: TableId, address: IpAddr) -> bool {
+        let speaker = self.reign.as_mut().and_then(|reign| reign.speaker.as_mut());
+        speaker.is_some_and(|it| it.clear(now, PeerId { table, address }))
+    }
+
+    /// Returns the routes of a table's peers that this node has refused as the speaker.
+    #[doc(hidden)]
+    pub fn refused(&self, table: TableId, query: &RouteQuery) -> Vec<RefusedRoute> {
+        self.speaker().map_or_else(Vec::new, |speaker| speaker.refused(table, query))
     }
 
     /// Sets the keys of the peers.

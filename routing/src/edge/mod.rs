@@ -19,7 +19,9 @@ pub use crate::names::{Distinguisher, Label, RouteTarget, TableId};
 pub use change::{ENTRY_BYTES_MAX, Unreadable};
 pub use forwarding::{Forwarding, Holder, Way};
 pub use member::{Edge, Proposal};
-pub use plan::{BfdPlan, CorePlan, OwnRoute, PeerPlan, Plan, TablePlan, Transport, Vpn};
+pub use plan::{
+    BfdPlan, CorePlan, OwnRoute, PeerOptions, PeerPlan, Plan, TablePlan, Transport, Vpn,
+};
 pub use report::{PathReport, SessionReport, TableReport};
 pub use speaker::Keys;
 pub use state::FIRST_ENTRY;

@@ -180,6 +180,26 @@ pub struct PeerPlan {
     pub local_preference: Option<u32>,
     /// More accepted routes than this end the session.
     pub prefixes_max: u32,
+    /// The released format lacks these, so the log has them beside the table.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub options: PeerOptions,
+}
+
+/// The settings for a peer that only clusters of level 3 have.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct PeerOptions {
+    pub allowas_in: u8,
+    pub local_as: Option<u32>,
+    /// The networks of the peer's link. Empty for all of the table.
+    pub link: Vec<IpNet>,
+    /// The static routes that lead back to the peer, which it must not get.
+    pub returning: Vec<IpNet>,
+    /// The addresses of other providers. The peer gets no own route within them.
+    pub foreign: Vec<IpNet>,
+    /// The networks off the link in which the next hops of the peer's routes may lie.
+    pub beyond_link: Vec<IpNet>,
 }
 
 impl PeerPlan {
@@ -205,6 +225,7 @@ impl PeerPlan {
             med: None,
             local_preference: None,
             prefixes_max: 2_000_000,
+            options: PeerOptions::default(),
         }
     }
 }

@@ -105,6 +105,10 @@ impl State {
             }
             Change::Core(core) => self.tables.set_core(core),
             Change::Table(id, plan) => self.tables.set_table(id, plan.map(|plan| *plan)),
+            Change::TableWithOptions(id, mut plan, options) => {
+                plan.peers.iter_mut().zip(options).for_each(|(peer, it)| peer.options = it);
+                self.tables.set_table(id, Some(*plan));
+            }
             Change::Source(id, source) => self.tables.set_source(id, source),
             Change::Exceptions(id, exceptions) => {
                 self.tables.sources.entry(id).and_modify(|it| it.exceptions = exceptions);

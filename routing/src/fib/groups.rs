@@ -1,10 +1,11 @@
 //! The writer's records of groups: prefixes with the same next hops share one.
 
 use super::words::Numbers;
-use super::{Fib, GROUP_WORDS, GROUPS_MAX, HOP_WORDS, HOPS_MAX, Hop};
+use super::{Fib, GROUP_WORDS, GROUPS_MAX, HOP_WORDS, HOPS_MAX, Hop, NEIGHBOURS_MAX};
 use crate::neighbour::LinkId;
 use arrayvec::ArrayVec;
 use std::collections::BTreeMap;
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,6 +24,8 @@ pub(super) struct Groups<H> {
     by_hops: BTreeMap<Hops<H>, u32>,
     by_number: BTreeMap<u32, Group<H>>,
     hops_on_links: BTreeMap<LinkId, u32>,
+    /// The number of groups with each neighbour.
+    neighbours: BTreeMap<H, u32>,
 }
 
 impl<H: Hop> Groups<H> {
@@ -32,6 +35,7 @@ impl<H: Hop> Groups<H> {
             by_hops: BTreeMap::new(),
             by_number: BTreeMap::new(),
             hops_on_links: BTreeMap::new(),
+            neighbours: BTreeMap::new(),
         }
     }
 
@@ -62,6 +66,7 @@ impl<H: Hop> Groups<H> {
         {
             self.by_hops.remove(&group.hops);
             self.count_links(fib, &group.hops, -1);
+            self.count_neighbours(fib, &group.hops, -1);
             self.numbers.retire(number);
         }
     }
@@ -75,9 +80,23 @@ impl<H: Hop> Groups<H> {
             (at..).zip(hop.to_words()).for_each(|(at, word)| fib.groups.set(at, word));
         }
         self.count_links(fib, &hops, 1);
+        self.count_neighbours(fib, &hops, 1);
         self.by_hops.insert(hops.clone(), number);
         self.by_number.insert(number, Group { hops, prefixes: 0 });
         Some(number)
+    }
+
+    fn count_neighbours(&mut self, fib: &Fib<H>, hops: &Hops<H>, change: i32) {
+        let before = self.neighbours.len();
+        for hop in hops.list.iter().filter(|hop| hop.is_neighbour()) {
+            let count = self.neighbours.remove(hop).unwrap_or(0).strict_add_signed(change);
+            self.neighbours.extend((count > 0).then_some((*hop, count)));
+        }
+        if self.neighbours.len() != before {
+            let all = self.neighbours.keys().copied().take(NEIGHBOURS_MAX).collect();
+            *fib.neighbours.lock().unwrap_or_else(PoisonError::into_inner) = all;
+            fib.neighbour_changes.fetch_add(1, Ordering::Release);
+        }
     }
 
     fn count_links(&mut self, fib: &Fib<H>, hops: &Hops<H>, change: i32) {

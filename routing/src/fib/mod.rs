@@ -5,6 +5,9 @@
 //! its own level: a node keeps the leaf that it displaced as its *cover*. So a change writes at
 //! most the entries of one node.
 //!
+//! Longer prefixes hide shorter ones. So a third trie has each prefix with others inside it, by its
+//! length and its bits. A reader searches that only if the longest prefix has no usable next hop.
+//!
 //! The writer raises a counter before it reuses freed nodes or groups. A reader that sees the
 //! counter change repeats its look-up. So does a reader that finds nothing while routes change.
 
@@ -16,8 +19,9 @@ mod writer;
 
 use crate::neighbour::{LinkId, Neighbour};
 use std::fmt;
-use std::marker::PhantomData;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::Range;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering, fence};
 use words::Words;
 
@@ -35,6 +39,9 @@ pub const IPV6_NODES_MAX: usize = 1 << 22;
 pub const LINKS_MAX: usize = 4096;
 /// A look-up finds nothing if the writer reuses memory during each of this many tries.
 const TRIES_MAX: usize = 16;
+/// The most next hops that [`Fib::neighbours`] lists.
+#[doc(hidden)]
+pub const NEIGHBOURS_MAX: usize = 1024;
 
 const ROOT_BITS: u32 = 16;
 const IS_NODE: u32 = 1 << 31;
@@ -67,6 +74,12 @@ pub trait Hop: Copy + Ord {
     /// Returns the link, for [`Fib::has_routes_on`].
     #[doc(hidden)]
     fn link(self) -> Option<LinkId>;
+
+    /// Whether [`Fib::neighbours`] lists it.
+    #[doc(hidden)]
+    fn is_neighbour(self) -> bool {
+        true
+    }
 }
 
 pub(crate) fn address_words(head: u32, address: IpAddr) -> [u32; HOP_WORDS] {
@@ -140,6 +153,12 @@ impl Trie {
     }
 }
 
+/// Returns the place of the first word of a leaf's group.
+#[inline(always)]
+const fn group_at(leaf: u32) -> usize {
+    (leaf >> LENGTH_BITS) as usize * GROUP_WORDS
+}
+
 const IPV4_STRIDE: u32 = 8;
 const IPV6_STRIDE: u32 = 4;
 
@@ -152,6 +171,27 @@ fn bits_of(address: IpAddr) -> u128 {
     }
 }
 
+/// Returns the bits under which the trie of covering prefixes has one of this length.
+#[inline]
+fn covering_key(address: IpAddr, length: u8) -> u128 {
+    u128::from(u8::from(address.is_ipv6()) << 7 | length) << COVERING_LENGTH_MAX
+        | bits_of(address) >> LENGTH_BITS
+}
+
+/// The longest prefix that has room in such a key.
+const COVERING_LENGTH_MAX: u8 = 128 - LENGTH_BITS as u8;
+
+/// What [`Fib::search`] looks for.
+#[derive(Clone, Copy)]
+#[doc(hidden)]
+pub struct Search<'a> {
+    pub destination: IpAddr,
+    /// Shorter prefixes do not count.
+    pub length_min: u8,
+    /// Returns the number that chooses among equal next hops, together with the destination.
+    pub flow: &'a dyn Fn() -> u64,
+}
+
 /// Mixes a destination in the same way on all nodes.
 #[inline]
 fn hash(bits: u128) -> u64 {
@@ -161,15 +201,18 @@ fn hash(bits: u128) -> u64 {
     mixed ^ mixed >> 32
 }
 
-/// The readers' side of the table. No method locks, allocates or panics.
+/// The readers' side of the table. No method waits, allocates or panics.
 pub struct Fib<H = Neighbour> {
     ipv4: Trie,
     ipv6: Trie,
+    /// By [`covering_key`].
+    covering: Trie,
+    neighbours: Mutex<Vec<H>>,
+    neighbour_changes: AtomicU64,
     groups: Words,
     links: [AtomicU64; LINKS_MAX / 64],
     reuses: AtomicU64,
     changes: AtomicU64,
-    hops: PhantomData<H>,
 }
 
 impl<H: Hop> Fib<H> {
@@ -177,11 +220,13 @@ impl<H: Hop> Fib<H> {
         Self {
             ipv4: Trie::new(IPV4_STRIDE, IPV4_NODES_MAX),
             ipv6: Trie::new(IPV6_STRIDE, IPV6_NODES_MAX),
+            covering: Trie::new(IPV6_STRIDE, IPV6_NODES_MAX),
+            neighbours: Mutex::default(),
+            neighbour_changes: AtomicU64::new(0),
             groups: Words::new(GROUPS_MAX * GROUP_WORDS),
             links: std::array::from_fn(|_| AtomicU64::new(0)),
             reuses: AtomicU64::new(0),
             changes: AtomicU64::new(0),
-            hops: PhantomData,
         }
     }
 
@@ -190,6 +235,57 @@ impl<H: Hop> Fib<H> {
     /// During a change, `is_usable` may be asked about any neighbour. Such a try is discarded.
     #[inline]
     pub fn look_up(&self, destination: IpAddr, is_usable: impl Fn(H) -> bool) -> Option<Found<H>> {
+        self.read(destination, |leaf| {
+            let usable =
+                self.choose(leaf, || hash(bits_of(destination)), |it| is_usable(it).then_some(it));
+            Some(Found { length: leaf as u8, via: usable.unwrap_or_else(|| self.hop(leaf, 0)) })
+        })
+    }
+
+    /// Returns what `resolve` makes of the best next hop that it can use, by the longest prefix.
+    #[inline(always)]
+    #[doc(hidden)]
+    pub fn search<T>(
+        &self,
+        search: Search<'_>,
+        resolve: impl Fn(H) -> Option<T>,
+    ) -> Option<Found<T>> {
+        let Search { destination, length_min, flow } = search;
+        let hash = || hash(bits_of(destination) ^ u128::from(flow()));
+        self.read(
+            destination,
+            #[inline(always)]
+            |mut leaf| {
+                while leaf as u8 >= length_min {
+                    if let Some(via) = self.choose(leaf, hash, &resolve) {
+                        return Some(Found { length: leaf as u8, via });
+                    }
+                    leaf = self.shorter(destination, length_min..leaf as u8)?;
+                }
+                None
+            },
+        )
+    }
+
+    /// Returns the leaf of the longest prefix among these lengths. A longer one must exist.
+    #[inline(never)]
+    fn shorter(&self, destination: IpAddr, lengths: Range<u8>) -> Option<u32> {
+        let trie = if destination.is_ipv4() { &self.ipv4 } else { &self.ipv6 };
+        let leaf = |length| match length {
+            0 => trie.default.load(Ordering::Acquire),
+            1..=COVERING_LENGTH_MAX => {
+                let leaf = self.covering.leaf::<IPV6_STRIDE>(covering_key(destination, length));
+                // During a change the leaf may be any, and the search must still end.
+                if leaf == 0 { 0 } else { leaf & !0xff | u32::from(length) }
+            }
+            _ => 0,
+        };
+        lengths.rev().map(leaf).find(|leaf| *leaf != 0)
+    }
+
+    /// Shows the leaf of the longest prefix to `find`, until the writer has not disturbed that.
+    #[inline(always)]
+    fn read<T>(&self, destination: IpAddr, find: impl Fn(u32) -> Option<T>) -> Option<T> {
         let bits = bits_of(destination);
         for _ in 0..TRIES_MAX {
             let reuses = self.reuses.load(Ordering::Acquire);
@@ -198,10 +294,7 @@ impl<H: Hop> Fib<H> {
                 IpAddr::V4(_) => self.ipv4.leaf::<IPV4_STRIDE>(bits),
                 IpAddr::V6(_) => self.ipv6.leaf::<IPV6_STRIDE>(bits),
             };
-            let found = (leaf != 0).then(|| Found {
-                length: leaf as u8,
-                via: self.choose((leaf >> LENGTH_BITS) as usize * GROUP_WORDS, bits, &is_usable),
-            });
+            let found = if leaf == 0 { None } else { find(leaf) };
             fence(Ordering::Acquire);
             // The reader may have passed a new prefix before it came, and an old one after it went.
             let is_sure = found.is_some() || self.changes() == changes;
@@ -244,30 +337,58 @@ impl<H: Hop> Fib<H> {
         word.is_some_and(|word| word.load(Ordering::Relaxed) >> (link.0 % 64) & 1 == 1)
     }
 
-    #[inline]
-    fn choose(&self, group: usize, bits: u128, is_usable: impl Fn(H) -> bool) -> H {
-        let head = self.groups.get(group);
+    /// Returns a number that rises when [`Self::neighbours`] lists others.
+    #[doc(hidden)]
+    pub fn neighbour_changes(&self) -> u64 {
+        self.neighbour_changes.load(Ordering::Acquire)
+    }
+
+    /// Shows the next hops of all prefixes to `visit`. Returns false if the list is in use.
+    #[doc(hidden)]
+    pub fn neighbours(&self, visit: impl FnMut(H)) -> bool {
+        self.neighbours.try_lock().map(|all| all.iter().copied().for_each(visit)).is_ok()
+    }
+
+    #[inline(always)]
+    fn choose<T>(
+        &self,
+        leaf: u32,
+        hash: impl Fn() -> u64,
+        resolve: impl Fn(H) -> Option<T>,
+    ) -> Option<T> {
+        let head = self.groups.get(group_at(leaf));
+        if head as u8 > 1 {
+            return self.choose_among(leaf, head, hash, resolve);
+        }
+        resolve(self.hop(leaf, 0))
+    }
+
+    #[inline(never)]
+    fn choose_among<T>(
+        &self,
+        leaf: u32,
+        head: u32,
+        hash: impl Fn() -> u64,
+        resolve: impl Fn(H) -> Option<T>,
+    ) -> Option<T> {
         let all = usize::from(head as u8);
         let equal = usize::from((head >> 8) as u8);
-        if all <= 1 {
-            return self.hop(group, 0);
-        }
-        let usable = |index| Some(self.hop(group, index)).filter(|hop| is_usable(*hop));
-        let hash = hash(bits);
+        let usable = |index| resolve(self.hop(leaf, index));
+        let hash = if equal > 1 { hash() } else { 0 };
         let scale = |hash: u32, count: usize| ((u64::from(hash) * count as u64) >> 32) as usize;
-        // Destinations of usable hops stay where they are. The others spread over those hops.
+        // Flows of usable hops stay where they are. The others spread over those hops.
         usable(scale(hash as u32, equal))
             .or_else(|| {
                 let left = (0..equal).filter_map(usable).count();
                 (0..equal).filter_map(usable).nth(scale((hash >> 32) as u32, left))
             })
             .or_else(|| (equal..all).find_map(usable))
-            .unwrap_or_else(|| self.hop(group, 0))
     }
 
     // A call would return the neighbour through memory, in pieces that are slow to read back.
     #[inline(always)]
-    fn hop(&self, group: usize, index: usize) -> H {
+    fn hop(&self, leaf: u32, index: usize) -> H {
+        let group = group_at(leaf);
         H::from_words(|offset| self.groups.get(group + 1 + index * HOP_WORDS + offset))
     }
 }

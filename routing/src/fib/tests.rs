@@ -21,7 +21,11 @@ fn net(text: &str) -> IpNet {
 }
 
 fn is_unused(writer: &FibWriter) -> bool {
-    writer.groups.numbers.used() + writer.ipv4_nodes.used() + writer.ipv6_nodes.used() == 0
+    writer.groups.numbers.used()
+        + writer.ipv4_nodes.used()
+        + writer.ipv6_nodes.used()
+        + writer.covering_nodes.used()
+        == 0
 }
 
 /// Prefixes that often contain each other.
@@ -61,10 +65,20 @@ proptest! {
                 let wanted = (model.get_lpm(&address.into()))
                     .map(|(net, number)| Found { length: net.prefix_len(), via: hop(*number) });
                 prop_assert_eq!(fib.look_up(address, |_| true), wanted);
+                let longest = wanted.map_or(0, |it| it.length);
+                let covering = model.iter().filter(|(net, it)| net.contains(&address) && **it < 3);
+                let lengths = covering.map(|(net, _)| net.prefix_len());
+                let best = lengths.filter(|it| *it == longest || *it <= COVERING_LENGTH_MAX).max();
+                let search = Search { destination: address, length_min: 0, flow: &|| 0 };
+                let found = fib.search(search, |it| (it.link.0 < 3).then_some(()));
+                prop_assert_eq!(found.map(|it| it.length), best);
             }
             for link in 0..6 {
                 let is_used = model.values().any(|number| *number == link);
                 prop_assert_eq!(fib.has_routes_on(LinkId(link)), is_used);
+                let mut is_listed = false;
+                fib.neighbours(|it| is_listed |= it == hop(link));
+                prop_assert_eq!(is_listed, is_used);
             }
         }
         nets.iter().for_each(|prefix| writer.remove(*prefix));

@@ -3,13 +3,15 @@
 use super::groups::Groups;
 use super::words::{Numbers, Words};
 use super::{
-    Fib, Hop, IPV4_NODES_MAX, IPV6_NODES_MAX, IS_NODE, LENGTH_BITS, ROOT_BITS, Trie, bits_of,
+    COVERING_LENGTH_MAX, Fib, Hop, IPV4_NODES_MAX, IPV6_NODES_MAX, IPV6_STRIDE, IS_NODE,
+    LENGTH_BITS, ROOT_BITS, Trie, bits_of, covering_key,
 };
 use crate::neighbour::Neighbour;
 use arrayvec::ArrayVec;
 use ipnet::IpNet;
 use prefix_trie::joint::JointPrefixMap;
 use std::fmt;
+use std::net::Ipv6Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -30,6 +32,7 @@ pub struct FibWriter<H = Neighbour> {
     pub(super) groups: Groups<H>,
     pub(super) ipv4_nodes: Numbers,
     pub(super) ipv6_nodes: Numbers,
+    pub(super) covering_nodes: Numbers,
 }
 
 impl FibWriter {
@@ -48,6 +51,7 @@ impl<H: Hop> FibWriter<H> {
             groups: Groups::new(),
             ipv4_nodes: Numbers::new(IPV4_NODES_MAX),
             ipv6_nodes: Numbers::new(IPV6_NODES_MAX),
+            covering_nodes: Numbers::new(IPV6_NODES_MAX),
         }
     }
 
@@ -74,6 +78,10 @@ impl<H: Hop> FibWriter<H> {
         }
         let prefix = prefix.trunc();
         let group = self.groups.acquire(&self.fib, hops, equal).ok_or(FibFull)?;
+        let around = self.prefixes.get_lpm(&prefix).map(|(net, group)| (net, *group));
+        if let Some((around, group)) = around.filter(|(net, _)| *net != prefix) {
+            self.set_covering(around, Some(group));
+        }
         let old = self.prefixes.insert(prefix, group);
         if old != Some(group) {
             // Only a new prefix can need nodes.
@@ -82,6 +90,8 @@ impl<H: Hop> FibWriter<H> {
                 self.groups.release(&self.fib, group);
                 return Err(FibFull);
             }
+            let has_longer = self.prefixes.children(&prefix).any(|(other, _)| other != prefix);
+            self.set_covering(prefix, has_longer.then_some(group));
             self.fib.changes.fetch_add(1, Ordering::Release);
         }
         if let Some(old) = old {
@@ -94,10 +104,24 @@ impl<H: Hop> FibWriter<H> {
     pub fn remove(&mut self, prefix: IpNet) {
         let prefix = prefix.trunc();
         let Some(group) = self.prefixes.remove(&prefix) else { return };
+        self.set_covering(prefix, None);
         let covering = self.prefixes.get_lpm(&prefix).map_or(0, |(net, group)| leaf(net, *group));
         self.editor(prefix).write(covering).expect("the nodes of a present prefix exist");
         self.fib.changes.fetch_add(1, Ordering::Release);
         self.groups.release(&self.fib, group);
+    }
+
+    /// Sets the group that readers find behind longer prefixes. Without room they find none.
+    fn set_covering(&mut self, prefix: IpNet, group: Option<u32>) {
+        let length @ 1..=COVERING_LENGTH_MAX = prefix.prefix_len() else { return };
+        let bits = covering_key(prefix.addr(), length);
+        let key = IpNet::new_assert(Ipv6Addr::from_bits(bits).into(), length + LENGTH_BITS as u8);
+        let leaf = group.map_or(0, |group| leaf(key, group));
+        let Fib { covering: trie, reuses, .. } = &*self.fib;
+        if trie.leaf::<IPV6_STRIDE>(bits) != leaf {
+            let _ =
+                Editor { trie, numbers: &mut self.covering_nodes, reuses, prefix: key }.write(leaf);
+        }
     }
 
     fn editor(&mut self, prefix: IpNet) -> Editor<'_> {

@@ -1,8 +1,9 @@
 //! Orders the paths of a prefix, for the forwarding table and for reports.
 
-use super::{Distance, Key, Ranked, Rib, chosen, order};
+use super::{Distance, Import, Key, Ranked, Rib, chosen, order};
 use crate::fib::HOPS_MAX;
-use crate::neighbour::Neighbour;
+use crate::neighbour::{BLACKHOLE, Neighbour};
+use crate::policy::NO_ACTIONS;
 use crate::report::{RouteQuery, RouteReport};
 use arrayvec::ArrayVec;
 use ipnet::IpNet;
@@ -17,16 +18,24 @@ pub(super) struct Candidate {
 
 impl Rib {
     /// Fills `ranked` with the paths of running sessions, best first.
-    fn rank(&self, first: Key, ranked: &mut Vec<Ranked<Candidate>>) {
+    fn rank(&self, prefix: IpNet, first: Key, ranked: &mut Vec<Ranked<Candidate>>) {
         ranked.clear();
         for key in std::iter::successors(Some(first), |key| self.paths[*key].next) {
             let key = self.paths[key].set;
             let set = &self.sets[key];
             let source = &self.sources[set.source.0];
             let distance = if source.is_internal { Distance::Internal } else { Distance::External };
-            let path = Candidate { via: set.via, peer: source.import.peer, set: key };
-            let path = Ranked::new(path, &set.attributes, source.import.local_preference, distance);
-            ranked.extend(source.is_alive.then_some(path));
+            let Import { peer, local_preference, .. } = source.import;
+            let path = Candidate { via: set.via, peer, set: key };
+            let path = match source.import.actions(prefix, &set.attributes) {
+                None => Ranked::new(path, &set.attributes, local_preference, distance),
+                Some(actions) => {
+                    let via = if actions.is_blackhole { BLACKHOLE } else { set.via };
+                    let changed = actions.on_import(&set.attributes, local_preference);
+                    Ranked::new(Candidate { via, ..path }, &changed, None, distance)
+                }
+            };
+            ranked.extend(source.counts_for(prefix).then_some(path));
         }
         order(ranked);
     }
@@ -43,7 +52,7 @@ impl Rib {
         };
         self.prefixes.insert(prefix, first);
         let mut ranked = std::mem::take(&mut self.scratch);
-        self.rank(first, &mut ranked);
+        self.rank(prefix, first, &mut ranked);
         let (mut hops, mut equal) = (ArrayVec::<Neighbour, HOPS_MAX>::new(), 0);
         for path in &ranked {
             let via = Neighbour { address: path.path.via, ..path.path.peer };
@@ -66,10 +75,12 @@ impl Rib {
 
     fn reports(&self, prefix: IpNet, first: Key) -> Vec<RouteReport> {
         let mut ranked = Vec::new();
-        self.rank(first, &mut ranked);
+        self.rank(prefix, first, &mut ranked);
         let report = |it: &Ranked<Candidate>| {
             let path = it.path;
-            let attributes = &self.sets[path.set].attributes;
+            let set = &self.sets[path.set];
+            let actions = self.import(set.source).actions(prefix, &set.attributes);
+            let attributes = actions.unwrap_or(&NO_ACTIONS).on_import(&set.attributes, None);
             RouteReport {
                 prefix: prefix.to_string(),
                 link: path.peer.link.0,

@@ -1,18 +1,21 @@
 //! Decides which routes of a peer enter the RIB.
 
-use crate::bgp::NextHop;
+use crate::bgp::{Attributes, NextHop};
 use crate::config::PeerConfig;
-use crate::neighbour::{Neighbour, is_host, is_link_local};
-use crate::policy::{self, PrefixRule};
+use crate::neighbour::{BLACKHOLE, Neighbour, is_host, is_link_local};
+use crate::policy::{self, Actions, PrefixRule};
+use crate::report::Count;
 use ipnet::IpNet;
 use std::net::IpAddr;
 
 /// The settings that the routes of a peer depend on.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Import {
-    pub(super) peer: Neighbour,
+    pub(crate) peer: Neighbour,
     pub(super) local_preference: Option<u32>,
     accept: Vec<PrefixRule>,
+    has_clauses: bool,
+    allowas_in: u8,
     on_link: Vec<IpNet>,
     own_addresses: Vec<IpAddr>,
 }
@@ -29,13 +32,35 @@ impl Import {
             peer: config.neighbour,
             local_preference: config.local_preference,
             accept: config.accept.clone(),
+            has_clauses: config.accept.iter().any(PrefixRule::has_clauses),
+            allowas_in: config.allowas_in,
             on_link: config.on_link.clone(),
             own_addresses,
         }
     }
 
-    pub(crate) fn accepts(&self, prefix: IpNet) -> bool {
-        policy::accepts(&self.accept, prefix)
+    /// Returns why a route stays outside the RIB. A next hop that is unusable is [`BLACKHOLE`].
+    pub(super) fn refusal(&self, prefix: IpNet, via: IpAddr, route: &Attributes) -> Option<Count> {
+        match policy::decide(&self.accept, prefix, route) {
+            None => Some(Count::RoutesFiltered),
+            Some(actions) if actions.is_blackhole => None,
+            Some(_) => (via == BLACKHOLE).then_some(Count::RoutesUnusable),
+        }
+    }
+
+    /// Returns the actions for an accepted route, if any rule has some.
+    pub(super) fn actions(&self, prefix: IpNet, route: &Attributes) -> Option<&Actions> {
+        self.has_clauses.then(|| policy::decide(&self.accept, prefix, route))?
+    }
+
+    /// Tells whether these settings may refuse other routes than the old ones.
+    pub(crate) fn filters_unlike(&self, old: &Self) -> bool {
+        self.accept != old.accept
+    }
+
+    /// Tells whether other paths count as loops. The RIB cannot check that again.
+    pub(crate) fn finds_other_loops(&self, old: &Self) -> bool {
+        self.allowas_in != old.allowas_in
     }
 
     fn is_own(&self, address: IpAddr) -> bool {
@@ -46,7 +71,8 @@ impl Import {
         let is_on_link = via == self.peer.address
             || is_link_local(via)
             || self.on_link.iter().any(|network| network.contains(&via));
-        is_on_link && is_host(via) && !self.is_own(via)
+        let has_way = if self.peer.link.is_far() { !is_link_local(via) } else { is_on_link };
+        has_way && is_host(via) && !self.is_own(via)
     }
 
     /// Returns the address to forward to. The peer's own one is best, since BFD watches it.

@@ -1,6 +1,6 @@
 //! The accepted routes of all peers, and the choice among them.
 //!
-//! Each prefix has a list of paths, at most one from each session. Each change of a list is
+//! Each prefix has a list of paths, at most one from each peer. Each change of a list is
 //! written to the forwarding table at once. Changes of a whole session take effect in a sweep over
 //! all prefixes, a few at a time.
 
@@ -11,11 +11,12 @@ mod store;
 
 use crate::bgp::Attributes;
 use crate::fib::FibWriter;
-use crate::neighbour::Family;
-use crate::report::RouteQuery;
+use crate::neighbour::{BLACKHOLE, Families, Family};
+use crate::report::{Count, RouteQuery, Supply};
 use choice::Candidate;
 use ipnet::IpNet;
 use prefix_trie::joint::JointPrefixMap;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 pub(crate) use import::Import;
@@ -40,12 +41,42 @@ pub(crate) struct Refusals {
     pub(crate) table_full: u64,
 }
 
+impl Refusals {
+    fn add(&mut self, why: Count) {
+        *if why == Count::RoutesFiltered { &mut self.filtered } else { &mut self.unusable } += 1;
+    }
+}
+
 struct Source {
     import: Import,
     is_internal: bool,
     is_alive: bool,
+    /// The families in which its paths count. A graceful restart keeps only some.
+    families: Families,
     paths: u64,
+    /// The number of paths by family and next hop.
+    supply: BTreeMap<(Family, IpAddr), u64>,
     refusals: Refusals,
+}
+
+impl Source {
+    fn counts_for(&self, prefix: IpNet) -> bool {
+        self.is_alive && self.families.contains(Family::of(prefix.addr()))
+    }
+
+    fn count(&mut self, prefix: IpNet, via: IpAddr, change: i64) {
+        self.paths = self.paths.strict_add_signed(change);
+        add_to(&mut self.supply, (Family::of(prefix.addr()), via), change);
+    }
+}
+
+/// Changes a count. The map keeps none that is 0.
+pub(crate) fn add_to<K: Copy + Ord>(counts: &mut BTreeMap<K, u64>, key: K, change: i64) {
+    let count = counts.entry(key).or_default();
+    *count = count.saturating_add_signed(change);
+    if *count == 0 {
+        counts.remove(&key);
+    }
 }
 
 /// All that a path has besides its prefix.
@@ -96,7 +127,15 @@ impl Rib {
 
     pub(crate) fn add_source(&mut self, import: Import, is_internal: bool) -> SourceId {
         let refusals = Refusals::default();
-        let source = Source { import, is_internal, is_alive: true, paths: 0, refusals };
+        let source = Source {
+            import,
+            is_internal,
+            is_alive: true,
+            families: Families::with(|_| true),
+            paths: 0,
+            supply: BTreeMap::new(),
+            refusals,
+        };
         SourceId(self.sources.insert(source))
     }
 
@@ -107,6 +146,27 @@ impl Rib {
             0 => drop(self.sources.remove(id.0)),
             _ => self.start_sweep(false),
         }
+    }
+
+    /// Begins to remove the routes of a session in the other families. Returns whether any stay.
+    pub(crate) fn keep_families(&mut self, id: SourceId, stays: impl Fn(Family) -> bool) -> bool {
+        let source = &mut self.sources[id.0];
+        let kept = Families::with(|it| source.families.contains(it) && stays(it));
+        source.families = kept;
+        let has = |is_kept| source.supply.keys().any(|(it, _)| kept.contains(*it) == is_kept);
+        let [keeps_some, loses_some] = [true, false].map(has);
+        if keeps_some && loses_some {
+            self.start_sweep(true);
+        }
+        keeps_some
+    }
+
+    /// Returns the next hops of each peer's routes.
+    pub(crate) fn supply(&self) -> impl Iterator<Item = Supply> {
+        self.sources.iter().filter(|it| it.is_alive).flat_map(|source| {
+            let kept = source.supply.keys().filter(|(it, _)| source.families.contains(*it));
+            kept.map(|&(family, via)| Supply { peer: source.import.peer, family, via })
+        })
     }
 
     pub(crate) fn import(&self, id: SourceId) -> &Import {
@@ -136,24 +196,29 @@ impl Rib {
     }
 
     /// Sets a session's path to each prefix that its filter accepts, and withdraws the others.
+    /// `note` learns of each prefix whether it was refused.
     pub(crate) fn announce(
         &mut self,
         source: SourceId,
         prefixes: impl Iterator<Item = IpNet>,
         via: IpAddr,
         attributes: Attributes,
+        mut note: impl FnMut(IpNet, Option<Count>),
     ) {
+        let peer = self.import(source).peer;
         let set = self.sets.intern(Set { source, via, attributes });
         for prefix in prefixes {
-            if !self.import(source).accepts(prefix) {
-                self.sources[source.0].refusals.filtered += 1;
+            let refusal = self.import(source).refusal(prefix, via, &self.sets[set].attributes);
+            note(prefix, refusal);
+            if let Some(refusal) = refusal {
+                self.sources[source.0].refusals.add(refusal);
                 self.withdraw(source, prefix);
                 continue;
             }
             let first = self.prefixes.get(&prefix).copied();
-            let next = self.without(first, |_, other| other.source == source);
+            let next = self.without(prefix, first, |other, _| other.import.peer == peer);
             self.sets.share(set);
-            self.sources[source.0].paths += 1;
+            self.sources[source.0].count(prefix, via, 1);
             let first = self.paths.insert(Path { set, next });
             self.publish(prefix, Some(first));
         }
@@ -162,7 +227,8 @@ impl Rib {
 
     pub(crate) fn withdraw(&mut self, source: SourceId, prefix: IpNet) {
         if let Some(first) = self.prefixes.get(&prefix).copied() {
-            let first = self.without(Some(first), |_, set| set.source == source);
+            let peer = self.import(source).peer;
+            let first = self.without(prefix, Some(first), |other, _| other.import.peer == peer);
             self.publish(prefix, first);
         }
     }
@@ -170,6 +236,7 @@ impl Rib {
     /// Removes the chosen paths of a list, and those of dead sessions. Returns the rest.
     fn without(
         &mut self,
+        prefix: IpNet,
         first: Option<Key>,
         mut is_chosen: impl FnMut(&mut Source, &Set) -> bool,
     ) -> Option<Key> {
@@ -181,11 +248,11 @@ impl Rib {
             let set = &self.sets[path.set];
             let id = set.source;
             let source = &mut self.sources[id.0];
-            if source.is_alive && !is_chosen(source, set) {
+            if source.counts_for(prefix) && !is_chosen(source, set) {
                 self.paths[key].next = kept.replace(key);
                 continue;
             }
-            source.paths -= 1;
+            source.count(prefix, set.via, -1);
             if source.paths == 0 && !source.is_alive {
                 self.sources.remove(id.0);
             }
@@ -211,13 +278,14 @@ impl Rib {
         let Some(mut sweep) = self.sweep.take() else { return };
         let batch: Vec<_> = after(&self.prefixes, sweep.after).take(SWEEP_PREFIXES).collect();
         for &(prefix, first) in &batch {
-            let first = self.without(Some(first), |source, set| {
-                let is_filtered = sweep.checks_settings && !source.import.accepts(prefix);
-                let is_unusable = sweep.checks_settings && !source.import.reaches(set.via);
-                source.refusals.filtered += u64::from(is_filtered);
-                source.refusals.unusable += u64::from(is_unusable);
-                is_filtered || is_unusable
-            });
+            let first =
+                self.without(prefix, Some(first), |Source { import, refusals, .. }, set| {
+                    let via = || if import.reaches(set.via) { set.via } else { BLACKHOLE };
+                    let refusal = sweep
+                        .checks_settings
+                        .then(|| import.refusal(prefix, via(), &set.attributes));
+                    refusal.flatten().inspect(|why| refusals.add(*why)).is_some()
+                });
             self.publish(prefix, first);
         }
         sweep.after = batch.get(SWEEP_PREFIXES - 1).map(|(prefix, _)| *prefix);

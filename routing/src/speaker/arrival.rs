@@ -172,8 +172,13 @@ impl<E: Exchange> Peer<E> {
             }
             (Stage::OpenSent(own), Kind::Open) => {
                 let open = Open::parse(message.body).map_err(Ending::Violation)?;
+                // With `local-as` the own OPEN does not have the real AS.
+                if self.config.asn == crate::config::ANY_EXTERNAL_AS && open.asn == shared.asn {
+                    return Err(Ending::WrongAs(open.asn));
+                }
                 let agreement = Agreement::new::<E>(own, &open, self.config.asn)?;
                 self.resolve_collisions(now, session.is_outbound, &open, shared)?;
+                self.heard_as = Some(open.asn);
                 session.confirm(now, agreement, shared);
                 return Ok(());
             }
@@ -263,7 +268,7 @@ impl<E: Exchange> Peer<E> {
         let families: Vec<_> = agreement.families.iter().map(|family| family.name()).collect();
         let text = format!(
             "session established with AS {}, router id {}, for {}",
-            self.config.asn,
+            self.asn(),
             agreement.router_id,
             families.join(" and ")
         );

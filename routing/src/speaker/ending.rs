@@ -1,7 +1,7 @@
 //! The reasons for which a session ends: what each tells the peer, the counters and the log.
 
 use crate::bgp::Notification;
-use crate::config::PeerConfig;
+use crate::config::{ANY_EXTERNAL_AS, PeerConfig};
 use crate::report::Count;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +27,10 @@ pub(crate) enum Ending {
     Reconfigured,
     Removed,
     ShutDown,
+    /// An operator has asked for a new session.
+    Cleared,
+    /// An operator wants no session.
+    Shut,
 }
 
 impl Ending {
@@ -45,6 +49,8 @@ impl Ending {
             Self::Reconfigured => Notification::RECONFIGURED,
             Self::Removed => Notification::DECONFIGURED,
             Self::ShutDown => Notification::SHUTDOWN.with_text("the node stops"),
+            Self::Cleared => Notification::RESET,
+            Self::Shut => Notification::SHUTDOWN.with_text("an operator has shut the session"),
             _ => return None,
         })
     }
@@ -66,13 +72,18 @@ impl Ending {
             Self::TooManyPrefixes => Count::TooManyPrefixes,
             Self::BfdDown => Count::BfdDown,
             Self::LinkDown => Count::LinkDown,
-            Self::Reconfigured | Self::Removed | Self::ShutDown => return None,
+            Self::Reconfigured | Self::Removed | Self::ShutDown | Self::Cleared | Self::Shut => {
+                return None;
+            }
         })
     }
 
     /// Tells whether the speaker's own settings or its operator caused the end.
     pub(crate) fn is_own_wish(&self) -> bool {
-        matches!(self, Self::Reconfigured | Self::Removed | Self::ShutDown)
+        matches!(
+            self,
+            Self::Reconfigured | Self::Removed | Self::ShutDown | Self::Cleared | Self::Shut
+        )
     }
 
     pub(crate) fn is_fault(&self) -> bool {
@@ -105,6 +116,9 @@ impl Ending {
             Self::MalformedUpdate(it) => {
                 format!("the peer sent a malformed update, {it}: check its software")
             }
+            Self::WrongAs(found) if *asn == ANY_EXTERNAL_AS => {
+                format!("the peer has AS {found}, but must be external: correct one side")
+            }
             Self::WrongAs(found) => {
                 format!("the peer has AS {found}, but the settings say {asn}: correct one of them")
             }
@@ -124,6 +138,8 @@ impl Ending {
             Self::Reconfigured => "the settings have changed".into(),
             Self::Removed => "the peer was removed from the settings".into(),
             Self::ShutDown => "the node stops".into(),
+            Self::Cleared => "an operator has cleared it".into(),
+            Self::Shut => "an operator has shut it, until `nearstate bgp unshut`".into(),
         }
     }
 }

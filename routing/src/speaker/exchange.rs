@@ -6,8 +6,9 @@ use super::journal::Journal;
 use super::session::Agreement;
 use crate::bgp::{Notification, Restart, Update};
 use crate::config::PeerConfig;
-use crate::neighbour::Family;
+use crate::neighbour::{Family, Neighbour};
 use crate::report::Count;
+use crate::time::Instant;
 
 /// The routes of an established session, in both directions.
 pub(crate) trait Exchange: Sized {
@@ -74,7 +75,16 @@ pub(crate) trait Exchange: Sized {
         ending.notification()
     }
 
-    fn end(self, ending: &Ending, shared: &mut Shared<Self::Routes>);
+    fn end(
+        self,
+        now: Instant,
+        ending: &Ending,
+        journal: &mut Journal,
+        shared: &mut Shared<Self::Routes>,
+    );
+
+    /// Gives up the routes that a peer has left for its graceful restart.
+    fn drop_stale(_peer: Neighbour, _routes: &mut Self::Routes) {}
 }
 
 /// Reads an update, and reports its flaws.
@@ -87,6 +97,9 @@ pub(crate) fn read_update<'a, R>(
     journal.add(Count::UpdatesReceived, 1);
     let update = Update::parse(body, agreement.dialect).map_err(Ending::MalformedUpdate)?;
     journal.add(Count::AttributesDiscarded, update.discarded);
+    for prefix in update.withdrawn.iter().flat_map(|prefixes| prefixes.iter()) {
+        journal.refused.remove(prefix);
+    }
     if let Some(flaw) = update.flaw {
         journal.add(Count::UpdatesMalformed, 1);
         let text =

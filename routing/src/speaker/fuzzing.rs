@@ -61,11 +61,16 @@ impl Script {
         let header =
             Header { sequence: u32::MAX - 99, flags: SYN, window: 9999, ..Header::default() };
         let mut script = Self { speaker, now, header, heard: Vec::new() };
-        script.send(&[]);
-        script.header.sequence += 1;
-        script.header.flags = ACK;
-        script.send(&[]);
+        script.connect();
         script
+    }
+
+    pub(super) fn connect(&mut self) {
+        self.header.flags = SYN;
+        self.send(&[]);
+        self.header.sequence += 1;
+        self.header.flags = ACK;
+        self.send(&[]);
     }
 
     pub(super) fn established(open: &Open) -> Self {
@@ -148,7 +153,8 @@ pub fn streams() -> Vec<(&'static str, Vec<u8>)> {
                 Family::of(address),
                 Dialect { has_long_as, is_internal: false, is_of_edge: false },
             );
-            let export = Export::new(PATH_AS, &config, dialect, family, false);
+            let export =
+                Export::new(PATH_AS, &config, dialect, family, false, &crate::policy::NO_ACTIONS);
             bytes.extend(export.iter().flat_map(|export| export.announcement(&prefixes)));
             bytes.extend(bgp::withdrawal(family, &prefixes[1..]));
             bytes.extend(bgp::route_refresh(family));

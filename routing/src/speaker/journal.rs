@@ -1,7 +1,9 @@
 //! The counters and events of one peer. A fault that repeats is reported once.
 
+use super::refused::{Heard, Refused};
 use crate::neighbour::Neighbour;
 use crate::report::{Count, Event, PEER_COUNTS};
+use ipnet::IpNet;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 
@@ -15,15 +17,30 @@ pub(crate) struct Journal {
     counts: [u64; PEER_COUNTS.len()],
     reported: Vec<String>,
     pub(crate) last_error: Option<String>,
+    pub(crate) refused: Refused,
 }
 
 impl Journal {
     pub(crate) fn new(peer: Neighbour) -> Self {
-        Self { peer, counts: [0; PEER_COUNTS.len()], reported: Vec::new(), last_error: None }
+        Self {
+            peer,
+            counts: [0; PEER_COUNTS.len()],
+            reported: Vec::new(),
+            last_error: None,
+            refused: Refused::default(),
+        }
     }
 
     pub(crate) fn add(&mut self, count: Count, amount: u64) {
         self.counts[count as usize] += amount;
+    }
+
+    /// Notes why the peer's route to a prefix was refused, or that it was accepted.
+    pub(crate) fn note_route(&mut self, prefix: IpNet, refusal: Option<Count>, route: Heard<'_>) {
+        let Some(why) = refusal else { return self.refused.remove(prefix) };
+        if !self.refused.add(prefix, why, route) {
+            self.add(Count::RefusalsUnlisted, 1);
+        }
     }
 
     pub(crate) fn counts(&self) -> BTreeMap<String, u64> {

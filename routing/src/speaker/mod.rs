@@ -9,23 +9,27 @@ mod ending;
 mod exchange;
 pub mod fuzzing;
 mod journal;
+mod outbox;
 mod own_routes;
 mod peer;
 mod peers;
+mod refused;
+mod restarts;
 mod session;
 #[cfg(test)]
 mod tests;
 
-use crate::config::{Offer, SpeakerConfig};
+use crate::config::{Offer, SpeakerConfig, Withheld};
 use crate::fib::FibWriter;
 use crate::neighbour::{LinkId, Neighbour};
 use crate::random::Random;
-use crate::report::{Event, PeerReport, RouteQuery, RouteReport};
+use crate::report::{Event, PeerReport, RefusedRoute, RouteQuery, RouteReport, Supply};
 use crate::rib::Rib;
 use crate::tcp::Segment;
 use crate::time::Instant;
 use own_routes::{OwnExchange, OwnRoutes};
 use peer::Backoff;
+use std::collections::BTreeSet;
 use std::fmt;
 
 pub(crate) use ending::Ending;
@@ -33,6 +37,8 @@ pub(crate) use exchange::{Exchange, read_update};
 pub(crate) use journal::Journal;
 pub(crate) use peer::Peer;
 pub(crate) use peers::{Peers, Shared};
+pub(crate) use refused::Heard;
+pub(crate) use restarts::REFILL_TIME;
 pub(crate) use session::{Agreement, QUEUE_BYTES_MAX, Session, Stage};
 
 /// The TCP port on which speakers listen. Their own connections use ports from 49152 on.
@@ -47,7 +53,8 @@ impl Speaker {
     /// Returns a speaker that offers nothing yet. The seed must be secret, and new at each start.
     pub fn new(config: SpeakerConfig, fib: FibWriter, seed: u64, now: Instant) -> Self {
         let mut random = Random::new(seed);
-        let routes = OwnRoutes { offer: Offer::default(), rib: Rib::new(fib, random.next()) };
+        let (offer, withheld, restarts) = Default::default();
+        let routes = OwnRoutes { offer, withheld, restarts, rib: Rib::new(fib, random.next()) };
         let mut speaker = Self { peers: Peers::new(routes, random) };
         speaker.reconfigure(now, config);
         speaker
@@ -58,21 +65,54 @@ impl Speaker {
     /// A wider filter also ends a session if the peer cannot send its routes again.
     pub fn reconfigure(&mut self, now: Instant, mut config: SpeakerConfig) {
         config.peers.iter_mut().for_each(|peer| peer.families.retain(|it| !it.has_labels()));
+        let OwnRoutes { rib, restarts, .. } = &mut self.peers.shared.routes;
+        config.peers.iter().for_each(|peer| restarts.reconfigure(peer, rib));
         self.peers.reconfigure(now, config);
     }
 
     /// Sets the traffic that the node can take, and announces or withdraws the difference.
     pub fn set_offer(&mut self, _now: Instant, offer: Offer) {
-        if offer != self.peers.shared.routes.offer {
-            self.peers.shared.routes.offer = offer;
-            for Peer { sessions, config, journal, .. } in &mut self.peers.all {
-                for session in sessions {
-                    if let Stage::Established(exchange) = &mut session.stage {
-                        exchange.plan(config, journal, &mut self.peers.shared);
-                    }
+        self.set_offer_without(offer, Withheld::new());
+    }
+
+    /// Does the same with exceptions for single peers.
+    #[doc(hidden)]
+    pub fn set_offer_without(&mut self, offer: Offer, withheld: Withheld) {
+        let routes = &mut self.peers.shared.routes;
+        if offer == routes.offer && withheld == routes.withheld {
+            return;
+        }
+        (routes.offer, routes.withheld) = (offer, withheld);
+        for Peer { sessions, config, journal, .. } in &mut self.peers.all {
+            for session in sessions {
+                if let Stage::Established(exchange) = &mut session.stage {
+                    exchange.plan(config, journal, &mut self.peers.shared);
                 }
             }
         }
+    }
+
+    /// Ends the sessions with these peers, and allows those with all others.
+    #[doc(hidden)]
+    pub fn set_shut(&mut self, now: Instant, shut: &BTreeSet<Neighbour>) {
+        self.peers.set_shut(now, shut);
+    }
+
+    /// Ends a peer's session, so that a new one begins.
+    #[doc(hidden)]
+    pub fn clear(&mut self, now: Instant, peer: Neighbour) {
+        self.peers.clear(now, peer);
+    }
+
+    #[doc(hidden)]
+    pub fn refused(&self, query: &RouteQuery) -> Vec<RefusedRoute> {
+        self.peers.refused(None, query)
+    }
+
+    /// Returns the next hops of each peer's routes, with those of a graceful restart.
+    #[doc(hidden)]
+    pub fn supply(&self) -> Vec<Supply> {
+        self.peers.shared.routes.rib.supply().collect()
     }
 
     /// Takes an IP packet with TCP for an own address. The caller has verified its checksums.
@@ -102,7 +142,12 @@ impl Speaker {
 
     /// Runs the timers, and about a millisecond of the work that waits in the background.
     pub fn poll(&mut self, now: Instant) {
-        self.peers.shared.routes.rib.sweep();
+        let Peers { all, places, shared, .. } = &mut self.peers;
+        for late in shared.routes.restarts.expire(now, &mut shared.routes.rib) {
+            let text = "its graceful restart has not ended in time, so its old routes are removed";
+            all[places[&late]].journal.report(&mut shared.events, true, text.to_owned());
+        }
+        shared.routes.rib.sweep();
         self.peers.poll(now);
     }
 
@@ -116,7 +161,8 @@ impl Speaker {
         if self.peers.shared.routes.rib.is_sweeping() {
             return Some(Instant::PAST);
         }
-        let first = self.peers.next_deadline();
+        let first =
+            self.peers.next_deadline().min(self.peers.shared.routes.restarts.next_deadline());
         (first != Instant::NEVER).then_some(first)
     }
 
@@ -150,7 +196,8 @@ impl Speaker {
         let report = |peer: &Peer<OwnExchange>| {
             let announced = peer.exchange().into_iter().flat_map(OwnExchange::announced);
             PeerReport {
-                accepted: peer.exchange().map_or(0, |exchange| rib.accepted(exchange.source)),
+                accepted: peer.exchange().map_or(0, |exchange| rib.accepted(exchange.source))
+                    + shared.routes.restarts.routes_of(peer.config.neighbour, rib),
                 announced: announced.map(ToString::to_string).collect(),
                 ..peer.report(now, shared)
             }

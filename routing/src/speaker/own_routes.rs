@@ -1,105 +1,54 @@
 //! The routes of a session that belongs to one node, in both directions.
-//!
-//! A change of the own routes only marks its prefixes. Updates are written when TCP has room, so a
-//! slow peer costs no memory, and gets only the latest state.
 
 use super::ending::Ending;
 use super::exchange::{Exchange, read_update};
 use super::journal::Journal;
+use super::outbox::Outbox;
+use super::refused::Heard;
+use super::restarts::Restarts;
 use super::session::Agreement;
-use crate::bgp::{self, Export, PREFIXES_PER_UPDATE, Update};
-use crate::config::{Offer, PeerConfig};
-use crate::neighbour::Family;
-use crate::policy::Announce;
+use crate::bgp::{self, Attributes, Export, Restart, Update};
+use crate::config::{Offer, PeerConfig, Withheld};
+use crate::neighbour::{BLACKHOLE, Family, Neighbour};
+use crate::policy::{self, Actions, NO_ACTIONS, PrefixRule};
 use crate::report::Count;
 use crate::rib::{Import, Refusals, Rib, SourceId};
+use crate::time::Instant;
 use ipnet::IpNet;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 const UNUSABLE: &str = "the node ignores routes with a next hop that is off the link or its own: \
-                        let the peer name itself as their next hop";
+                        let the peer name itself as their next hop, or set `multihop`";
 
 type Shared = super::Shared<OwnRoutes>;
 
 /// What a node announces, and what it has learned.
 pub(super) struct OwnRoutes {
     pub(super) offer: Offer,
+    pub(super) withheld: Withheld,
     pub(super) rib: Rib,
+    pub(super) restarts: Restarts,
 }
 
-/// The own routes of one family.
-struct Outbox {
+/// Returns the own prefixes of a family that a peer should have, by the actions for them.
+fn wanted<'a>(
+    config: &'a PeerConfig,
+    own: &OwnRoutes,
     family: Family,
-    export: Option<Export>,
-    wanted: BTreeSet<IpNet>,
-    /// The prefixes that the peer has, once it has read all updates.
-    announced: BTreeSet<IpNet>,
-    to_announce: BTreeSet<IpNet>,
-    to_withdraw: BTreeSet<IpNet>,
-    owes_end_of_rib: bool,
-    owes_refresh: bool,
-}
-
-impl Outbox {
-    fn new(family: Family) -> Self {
-        Self {
-            family,
-            export: None,
-            wanted: BTreeSet::new(),
-            announced: BTreeSet::new(),
-            to_announce: BTreeSet::new(),
-            to_withdraw: BTreeSet::new(),
-            owes_end_of_rib: true,
-            owes_refresh: false,
+) -> BTreeMap<&'a Actions, Vec<IpNet>> {
+    let withheld = own.withheld.get(&config.neighbour);
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for prefix in config.announce.iter().flat_map(|line| own.offer.prefixes(*line, config)) {
+        let rule = policy::first_match(&config.export, prefix, &Attributes::default());
+        if let Some(actions) = rule.map_or(Some(&NO_ACTIONS), PrefixRule::actions)
+            && Family::of(prefix.addr()) == family
+            && withheld.is_none_or(|it| !it.contains(&prefix))
+        {
+            all.entry(actions).or_default().push(prefix);
         }
     }
-
-    fn set(&mut self, export: Option<Export>, wanted: BTreeSet<IpNet>) {
-        let is_new = export != self.export;
-        let is_current = |prefix: &IpNet| {
-            let is_sent = self.announced.contains(prefix) && !self.to_announce.contains(prefix);
-            is_sent && !is_new && self.wanted.contains(prefix)
-        };
-        self.to_announce = wanted.iter().copied().filter(|prefix| !is_current(prefix)).collect();
-        self.to_withdraw = self.announced.difference(&wanted).copied().collect();
-        (self.export, self.wanted) = (export, wanted);
-    }
-
-    fn has_output(&self) -> bool {
-        let has_changes = !self.to_announce.is_empty() || !self.to_withdraw.is_empty();
-        has_changes || self.owes_end_of_rib || self.owes_refresh
-    }
-
-    /// Returns the next update. New prefixes go first, since they may replace withdrawn ones.
-    fn next_update(&mut self) -> Option<Vec<u8>> {
-        let some_of = |set: &mut BTreeSet<IpNet>| -> Vec<IpNet> {
-            std::iter::from_fn(|| set.pop_first()).take(PREFIXES_PER_UPDATE).collect()
-        };
-        if let Some(export) = self.export.as_ref().filter(|_| !self.to_announce.is_empty()) {
-            let prefixes = some_of(&mut self.to_announce);
-            self.announced.extend(&prefixes);
-            return Some(export.announcement(&prefixes));
-        }
-        let prefixes = some_of(&mut self.to_withdraw);
-        for prefix in &prefixes {
-            self.announced.remove(prefix);
-        }
-        let is_due = !prefixes.is_empty() || std::mem::take(&mut self.owes_end_of_rib);
-        is_due.then(|| bgp::withdrawal(self.family, &prefixes))
-    }
-}
-
-fn wanted(config: &PeerConfig, offer: &Offer, family: Family) -> BTreeSet<IpNet> {
-    let default = [family.default_route()];
-    let pools = &offer.pools_by_link.get(&config.neighbour.link).unwrap_or(&offer.pools)[..];
-    let named = config.announce.iter().flat_map(|announce| match announce {
-        _ if !offer.can_forward => &[],
-        Announce::Pools => pools,
-        Announce::Services => &offer.services,
-        Announce::Default => &default,
-        Announce::Prefix(prefix) => std::slice::from_ref(prefix),
-    });
-    named.filter(|prefix| Family::of(prefix.addr()) == family).map(IpNet::trunc).collect()
+    all
 }
 
 pub(super) struct OwnExchange {
@@ -119,10 +68,21 @@ impl OwnExchange {
         let Agreement { dialect, has_extended_next_hop, .. } = self.agreement;
         for outbox in &mut self.outboxes {
             let family = outbox.family;
-            let export = Export::new(shared.asn, config, dialect, family, has_extended_next_hop);
-            let mut wanted = wanted(config, &shared.routes.offer, family);
-            if export.is_none() && !wanted.is_empty() {
-                wanted.clear();
+            let groups = wanted(config, &shared.routes, family);
+            let mut wanted = BTreeMap::new();
+            for (actions, prefixes) in &groups {
+                let export = Export::new(
+                    shared.asn,
+                    config,
+                    dialect,
+                    family,
+                    has_extended_next_hop,
+                    actions,
+                );
+                let Some(export) = export.map(Arc::new) else { break };
+                wanted.extend(prefixes.iter().map(|prefix| (*prefix, export.clone())));
+            }
+            if wanted.is_empty() && !groups.is_empty() {
                 journal.add(Count::NoNextHop, 1);
                 let advice = match family {
                     Family::Ipv4 => ", or enable extended next hops at the peer",
@@ -134,7 +94,7 @@ impl OwnExchange {
                 );
                 journal.report(&mut shared.events, true, text);
             }
-            outbox.set(export, wanted);
+            outbox.set(wanted);
         }
     }
 
@@ -148,10 +108,13 @@ impl OwnExchange {
             // The RIB keeps one address of a next hop. Its link-local one may still be usable.
             let loses_hops =
                 old.has_network_beyond(&new) && shared.routes.rib.accepted(self.source) > 0;
+            // After a narrower filter the peer's routes also renew the list of refused ones.
+            let has_new_filter = new.filters_unlike(old) || new.finds_other_loops(old);
             for outbox in &mut self.outboxes {
-                outbox.owes_refresh |= accepts_more || reaches_more || loses_hops;
+                outbox.owes_refresh |= has_new_filter || reaches_more || loses_hops;
             }
-        } else if (accepts_more && self.has_filtered) || reaches_more {
+        } else if (accepts_more && self.has_filtered) || reaches_more || new.finds_other_loops(old)
+        {
             return Err(Ending::Reconfigured);
         }
         if new != *old {
@@ -165,39 +128,47 @@ impl OwnExchange {
         self.outboxes.iter().flat_map(|outbox| &outbox.announced)
     }
 
-    fn apply(&mut self, update: &Update, journal: &mut Journal, shared: &mut Shared) {
+    fn apply(
+        &self,
+        update: &Update,
+        config: &PeerConfig,
+        journal: &mut Journal,
+        shared: &mut Shared,
+    ) {
         let rib = &mut shared.routes.rib;
         for prefix in update.withdrawn.iter().flat_map(|prefixes| prefixes.iter()) {
             rib.withdraw(self.source, prefix);
         }
-        let is_loop = update.attributes.path.contains(shared.asn)
-            || update.originator == Some(shared.router_id);
+        let Update { attributes, originator, .. } = update;
+        let is_loop =
+            config.is_loop(shared.asn, attributes) || *originator == Some(shared.router_id);
         for reach in &update.reached {
             let prefixes = reach.prefixes.iter();
-            let refusal = match rib.import(self.source).choose(reach.next_hop) {
-                _ if !self.agreement.families.contains(&reach.prefixes.family) => {
-                    Count::RoutesFiltered
+            let heard = Heard { via: reach.next_hop.address, attributes };
+            let mut unusable = None;
+            if !self.agreement.families.contains(&reach.prefixes.family) {
+                journal.add(Count::RoutesFiltered, prefixes.count() as u64);
+            } else if is_loop {
+                for prefix in prefixes {
+                    journal.add(Count::RoutesLooped, 1);
+                    journal.note_route(prefix, Some(Count::RoutesLooped), heard);
+                    rib.withdraw(self.source, prefix);
                 }
-                _ if is_loop => Count::RoutesLooped,
-                None => Count::RoutesUnusable,
-                Some(via) => {
-                    rib.announce(self.source, prefixes, via, update.attributes.clone());
-                    continue;
-                }
-            };
-            if refusal == Count::RoutesUnusable {
-                self.has_unusable = true;
-                // The next hop of a route that the filter refuses anyway is no fault.
-                let import = rib.import(self.source);
-                if let Some(prefix) = reach.prefixes.iter().find(|it| import.accepts(*it)) {
-                    let example = format!("{prefix} via {}", reach.next_hop.address);
-                    journal.report_routes(&mut shared.events, UNUSABLE.to_owned(), Some(example));
-                }
+            } else {
+                let via = rib.import(self.source).choose(reach.next_hop).unwrap_or(BLACKHOLE);
+                rib.announce(self.source, prefixes, via, attributes.clone(), |prefix, refusal| {
+                    journal.note_route(prefix, refusal, heard);
+                    unusable =
+                        unusable.or((refusal == Some(Count::RoutesUnusable)).then_some(prefix));
+                });
             }
-            for prefix in prefixes {
-                journal.add(refusal, 1);
-                rib.withdraw(self.source, prefix);
+            if let Some(prefix) = unusable {
+                let example = format!("{prefix} via {}", heard.via);
+                journal.report_routes(&mut shared.events, UNUSABLE.to_owned(), Some(example));
             }
+        }
+        if let Some(ended) = update.ends {
+            shared.routes.restarts.keep(config.neighbour, rib, |family| family != ended);
         }
     }
 
@@ -228,12 +199,18 @@ impl Exchange for OwnExchange {
     type Routes = OwnRoutes;
     const IS_OF_EDGE: bool = false;
 
+    /// A node lists no family: it does not forward while it restarts, so its routes must go.
+    fn restart(config: &PeerConfig, _: &OwnRoutes) -> Option<Restart> {
+        config.helps_restart.then(|| Restart { forwards: false, ..Restart::of_all(0, false) })
+    }
+
     fn begin(
         agreement: Agreement,
         config: &PeerConfig,
         journal: &mut Journal,
         shared: &mut Shared,
     ) -> Self {
+        shared.routes.restarts.on_return(config.neighbour, &agreement, &mut shared.routes.rib);
         let source =
             shared.routes.rib.add_source(Import::new(config), agreement.dialect.is_internal);
         let outboxes = agreement.families.iter().copied().map(Outbox::new).collect();
@@ -255,7 +232,7 @@ impl Exchange for OwnExchange {
 
     fn on_refresh(&mut self, family: Option<Family>) {
         if let Some(outbox) = self.outboxes.iter_mut().find(|it| Some(it.family) == family) {
-            outbox.to_announce.clone_from(&outbox.wanted);
+            outbox.announce_again();
         }
     }
 
@@ -280,7 +257,7 @@ impl Exchange for OwnExchange {
         shared: &mut Shared,
     ) -> Result<(), Ending> {
         let update = read_update(body, &self.agreement, journal, shared)?;
-        self.apply(&update, journal, shared);
+        self.apply(&update, config, journal, shared);
         self.poll(config, journal, shared)
     }
 
@@ -300,10 +277,24 @@ impl Exchange for OwnExchange {
         journal: &mut Journal,
         shared: &mut Shared,
     ) -> Result<(), Ending> {
+        self.agreement.restart.take_if(|_| !config.helps_restart);
         self.set_import(config, shared).map(|()| self.plan(config, journal, shared))
     }
 
-    fn end(self, _ending: &Ending, shared: &mut Shared) {
-        shared.routes.rib.end_source(self.source);
+    fn end(self, now: Instant, ending: &Ending, journal: &mut Journal, shared: &mut Shared) {
+        // Only the routes of the last session may stay (RFC 4724, 4.2).
+        Self::drop_stale(shared.routes.rib.import(self.source).peer, &mut shared.routes);
+        let OwnRoutes { rib, restarts, .. } = &mut shared.routes;
+        if *ending != Ending::ConnectionLost {
+            rib.end_source(self.source);
+        } else if let Some(time_s) = restarts.begin(now, self.source, &self.agreement, rib) {
+            journal.add(Count::RestartsHelped, 1);
+            let text = format!("its routes stay for a graceful restart of up to {time_s} s");
+            journal.report(&mut shared.events, false, text);
+        }
+    }
+
+    fn drop_stale(peer: Neighbour, routes: &mut OwnRoutes) {
+        routes.restarts.keep(peer, &mut routes.rib, |_| false);
     }
 }

@@ -7,7 +7,7 @@ use super::exchange::Exchange;
 use super::journal::Journal;
 use super::session::{Session, Stage, families_of};
 use super::{BGP_PORT, Shared};
-use crate::config::PeerConfig;
+use crate::config::{ANY_EXTERNAL_AS, PeerConfig};
 use crate::neighbour::Neighbour;
 use crate::report::PeerReport;
 use crate::tcp::{Connection, Ends, mss_for};
@@ -56,6 +56,8 @@ pub(crate) struct Peer<E> {
     pub(crate) idle: Backoff,
     pub(crate) since: Instant,
     pub(crate) is_bfd_up: bool,
+    /// The AS in the last accepted OPEN.
+    pub(super) heard_as: Option<u32>,
 }
 
 impl<E: Exchange> Peer<E> {
@@ -68,7 +70,12 @@ impl<E: Exchange> Peer<E> {
             idle: Backoff::default(),
             since: now,
             is_bfd_up: false,
+            heard_as: None,
         }
+    }
+
+    pub(super) fn asn(&self) -> u32 {
+        self.heard_as.filter(|_| self.config.asn == ANY_EXTERNAL_AS).unwrap_or(self.config.asn)
     }
 
     pub(crate) fn established(&self) -> Option<usize> {
@@ -78,7 +85,10 @@ impl<E: Exchange> Peer<E> {
     pub(crate) fn is_enabled(&self, shared: &Shared<E::Routes>) -> bool {
         let Neighbour { link, address } = self.config.neighbour;
         let is_one_family = address.is_ipv4() == self.config.local.is_ipv4();
-        is_one_family && !shared.is_shut_down && !shared.closing.down_links.contains(&link)
+        is_one_family
+            && !shared.is_shut_down
+            && !shared.shut.contains(&self.config.neighbour)
+            && !shared.closing.down_links.contains(&link)
     }
 
     fn connects_at(&self, shared: &Shared<E::Routes>) -> Instant {
@@ -151,6 +161,7 @@ impl<E: Exchange> Peer<E> {
         while !self.sessions.is_empty() {
             self.end(now, 0, ending, shared);
         }
+        E::drop_stale(self.config.neighbour, &mut shared.routes);
     }
 
     /// Ends one session: tells the peer, gives up its routes, and reports the reason.
@@ -176,10 +187,11 @@ impl<E: Exchange> Peer<E> {
             None => tcp.abort(),
         }
         shared.closing.add(now, self.config.neighbour, self.config.key.clone(), tcp);
-        let mut text = ending.text(shared.asn, &self.config);
+        let mut text = ending.text(self.config.local_as.unwrap_or(shared.asn), &self.config);
         let was_established = matches!(stage, Stage::Established(_));
         if let Stage::Established(exchange) = stage {
-            exchange.end(ending, shared);
+            exchange.end(now, ending, &mut self.journal, shared);
+            self.journal.refused = Default::default();
             if now.since(self.since) >= STABLE_TIME {
                 self.idle = Backoff::default();
             }
@@ -230,7 +242,8 @@ impl<E: Exchange> Peer<E> {
         if config == self.config && !is_new_speaker {
             return;
         }
-        let identity = |it: &PeerConfig| (it.asn, it.local, families_of(it), it.key.clone());
+        let identity =
+            |it: &PeerConfig| (it.asn, it.local_as, it.local, families_of(it), it.key.clone());
         let is_new_session = is_new_speaker || identity(&config) != identity(&self.config);
         // The operator may have mended the cause of the last failures.
         (self.retry, self.idle) = Default::default();
@@ -267,6 +280,7 @@ impl<E: Exchange> Peer<E> {
         match progress.max() {
             Some((_, name)) => name,
             None if self.is_enabled(shared) && now >= self.idle.until => "active",
+            None if shared.shut.contains(&self.config.neighbour) => "shut",
             None => "idle",
         }
     }
@@ -283,7 +297,7 @@ impl<E: Exchange> Peer<E> {
         PeerReport {
             link: config.neighbour.link.0,
             address: config.neighbour.address,
-            asn: config.asn,
+            asn: self.asn(),
             local: config.local,
             state: self.state(now, shared).to_owned(),
             since_s: now.since(self.since).as_secs(),

@@ -7,10 +7,10 @@ use super::peer::Peer;
 use crate::config::SpeakerConfig;
 use crate::neighbour::{LinkId, Neighbour, is_host};
 use crate::random::Random;
-use crate::report::Event;
+use crate::report::{Event, RefusedRoute, RouteQuery};
 use crate::tcp::Segment;
 use crate::time::Instant;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
 
 /// What all peers use.
@@ -18,6 +18,8 @@ pub(crate) struct Shared<R> {
     pub(crate) asn: u32,
     pub(crate) router_id: Ipv4Addr,
     pub(super) is_shut_down: bool,
+    /// The peers that an operator wants no session with.
+    pub(super) shut: BTreeSet<Neighbour>,
     pub(crate) routes: R,
     pub(super) closing: Closing,
     pub(crate) events: VecDeque<Event>,
@@ -36,10 +38,18 @@ pub(crate) struct Peers<E: Exchange> {
 impl<E: Exchange> Peers<E> {
     /// Returns a speaker that lacks all settings.
     pub(crate) fn new(routes: E::Routes, random: Random) -> Self {
-        let (closing, events) = Default::default();
+        let (closing, events, shut) = Default::default();
         let router_id = Ipv4Addr::UNSPECIFIED;
-        let shared =
-            Shared { asn: 0, router_id, is_shut_down: false, routes, closing, events, random };
+        let shared = Shared {
+            asn: 0,
+            router_id,
+            is_shut_down: false,
+            shut,
+            routes,
+            closing,
+            events,
+            random,
+        };
         Self { all: Vec::new(), places: BTreeMap::new(), turn: 0, shared }
     }
 
@@ -84,6 +94,36 @@ impl<E: Exchange> Peers<E> {
         if let Some(place) = self.places.get(&neighbour) {
             self.all[*place].on_bfd(now, is_up, &mut self.shared);
         }
+    }
+
+    /// Ends the sessions with these peers, and allows all others. Returns whether that is new.
+    pub(crate) fn set_shut(&mut self, now: Instant, shut: &BTreeSet<Neighbour>) -> bool {
+        if self.shared.shut == *shut {
+            return false;
+        }
+        self.shared.shut.clone_from(shut);
+        for peer in self.all.iter_mut().filter(|it| shut.contains(&it.config.neighbour)) {
+            peer.end_all(now, &Ending::Shut, &mut self.shared);
+            peer.idle = Default::default();
+        }
+        true
+    }
+
+    /// Ends a peer's session, and any wait after its faults. Returns whether the peer exists.
+    pub(crate) fn clear(&mut self, now: Instant, neighbour: Neighbour) -> bool {
+        let Some(peer) = self.places.get(&neighbour).map(|at| &mut self.all[*at]) else {
+            return false;
+        };
+        (peer.retry, peer.idle) = Default::default();
+        peer.end_all(now, &Ending::Cleared, &mut self.shared);
+        true
+    }
+
+    /// Returns refused routes of the peers on one link, or of all.
+    pub(crate) fn refused(&self, link: Option<LinkId>, query: &RouteQuery) -> Vec<RefusedRoute> {
+        let chosen =
+            self.all.iter().filter(|it| link.is_none_or(|link| it.config.neighbour.link == link));
+        chosen.flat_map(|it| it.journal.refused.list(&it.config, query)).take(query.limit).collect()
     }
 
     pub(crate) fn poll(&mut self, now: Instant) {

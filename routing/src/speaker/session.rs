@@ -5,7 +5,7 @@ use super::ending::Ending;
 use super::exchange::Exchange;
 use super::journal::Journal;
 use crate::bgp::{self, Dialect, Kind, Notification, Open, Restart};
-use crate::config::PeerConfig;
+use crate::config::{ANY_EXTERNAL_AS, PeerConfig};
 use crate::neighbour::Family;
 use crate::tcp::{Connection, Phase, Segment};
 use crate::time::Instant;
@@ -43,7 +43,11 @@ pub(crate) struct Agreement {
 
 impl Agreement {
     pub(crate) fn new<E: Exchange>(own: &Open, open: &Open, peer_as: u32) -> Result<Self, Ending> {
-        if open.asn != peer_as {
+        let is_expected = match peer_as {
+            ANY_EXTERNAL_AS => ![0, own.asn].contains(&open.asn),
+            _ => open.asn == peer_as,
+        };
+        if !is_expected {
             return Err(Ending::WrongAs(open.asn));
         }
         let is_internal = open.asn == own.asn;
@@ -162,7 +166,7 @@ impl<E: Exchange> Session<E> {
             time => time.as_secs().clamp(3, u16::MAX.into()) as u16,
         };
         let open = Open {
-            asn: shared.asn,
+            asn: config.local_as.unwrap_or(shared.asn),
             hold_time_s,
             router_id: shared.router_id,
             has_long_as: true,

@@ -29,6 +29,9 @@ pub(in crate::cli) struct DrainArgs {
     /// Return at once, without waiting until the node is drained
     #[arg(long, conflicts_with = "dry_run")]
     no_wait: bool,
+    /// Also withdraw the node's BGP routes, and leave a switch's traffic to another node
+    #[arg(long)]
+    withdraw: bool,
     #[command(flatten)]
     query: Query,
 }
@@ -45,10 +48,15 @@ pub(in crate::cli) struct UndrainArgs {
 
 /// Runs `nearstate drain`.
 pub(in crate::cli) async fn run(args: &DrainArgs) -> CommandResult {
-    let DrainArgs { name, dry_run, no_wait, query } = args;
+    let DrainArgs { name, dry_run, no_wait, withdraw, query } = args;
     let client = query.client()?;
-    let mut report =
-        if *dry_run { client.plan_drain(name).await? } else { client.drain(name).await? };
+    let mut report = if *dry_run {
+        client.plan_drain(name).await?
+    } else if *withdraw {
+        client.drain_and_withdraw(name).await?
+    } else {
+        client.drain(name).await?
+    };
     steps(&report).iter().for_each(|step| query.print_progress(step));
     let mut told = BTreeSet::new();
     let mut warn = |report: &DrainReport| {

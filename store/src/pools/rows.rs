@@ -5,7 +5,7 @@
 //! The holder's quota counts its blocks of all rows. With a single row there is nothing to choose.
 //!
 //! A take may *avoid* the rows of an uplink that is down. It then sees neither these rows nor the
-//! holder's blocks in them.
+//! holder's blocks in them. It may also *prefer* rows, which then get a new holder if they can.
 
 use super::SlotPool;
 use super::spec::PoolSpec;
@@ -43,6 +43,24 @@ impl Take {
     pub const fn avoiding(self, rows: u16) -> Self {
         let pool = PoolId(self.pool.0 | AVOIDS_ROWS);
         Self { pool, like_port: rows << 1 | self.like_port & 1, ..self }
+    }
+
+    /// Returns the same take with rows for a new holder. Bit `n` stands for the row that has `n`
+    /// rows before it, without the avoided ones. Only clusters of level 3 agree on the result.
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn preferring(self, rows: u16) -> Self {
+        let [high, low] = rows.to_be_bytes();
+        // No holder asks for the port 0.
+        let Wish::Any = self.wish else { return self };
+        Self { wish: Wish::Rather([0, 0, high, low, 0, 0]), ..self }
+    }
+
+    const fn preferred(&self) -> u16 {
+        match self.wish {
+            Wish::Rather([0, 0, high, low, 0, 0]) => u16::from_be_bytes([high, low]),
+            _ => 0,
+        }
     }
 
     /// Returns the first row of the NAT.
@@ -115,6 +133,12 @@ pub(crate) fn choose_row<'a>(
     // The other rows can offer only a new address, and they count all their free blocks for that.
     let own = rows.clone().filter(|row| row.pool.is_some_and(|pool| pool.has_holder(take.holder)));
     let best = best_offer(own, slot, take, held).filter(|(offer, _)| *offer >= Offer::PairedBlock);
+    let best = best.or_else(|| {
+        let preferred =
+            rows.clone().zip(0..u16::BITS).filter(|(_, at)| take.preferred() >> at & 1 == 1);
+        let best = best_offer(preferred.map(|(row, _)| row), slot, take, held);
+        best.filter(|(offer, _)| *offer > Offer::OtherParity)
+    });
     let (_, row) = best.or_else(|| best_offer(rows, slot, take, held))?;
     Some((row.at, held - row.open_blocks(take)))
 }

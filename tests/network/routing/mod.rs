@@ -3,7 +3,10 @@
 mod attachments;
 mod bgp;
 mod edge;
+mod fabric;
+mod like_frr;
 mod one_interface;
+mod pages;
 mod tenants;
 mod trunk;
 mod zones;

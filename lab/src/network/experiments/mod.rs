@@ -17,6 +17,7 @@ mod idle;
 mod judges;
 mod latency;
 mod loss;
+mod sheet;
 pub(crate) mod soak;
 mod speed;
 pub(crate) mod tenants;
@@ -85,6 +86,10 @@ pub enum Experiment {
     Balancer,
     /// Test an allow list of domains with real clients, and compare its rates with Suricata's
     Domains,
+    /// Do `bgp` on links without addresses, with peers that are named by interface
+    BgpUnnumbered,
+    /// Count the moves of the shared address on a switch, and compare a failover with keepalived
+    Switch,
 }
 
 /// Options of an experiment.
@@ -114,7 +119,9 @@ impl Experiment {
             _ if !options.ways.is_empty() => self.compare_ways(lab, options),
             Self::Failure => failure::run(lab, options),
             Self::Balancer => balancer::run(lab, options),
-            Self::Bgp => bgp::run(lab, options),
+            Self::Switch => balancer::switch::run(lab, options),
+            Self::Bgp => bgp::run(lab, options, bgp::Links::Shared),
+            Self::BgpUnnumbered => bgp::run(lab, options, bgp::Links::Unnumbered),
             Self::Routes => bgp::table::run(lab, options, Session::OfNode),
             Self::EdgeRoutes => bgp::table::run(lab, options, Session::OfCluster),
             Self::Nonstop => edge::run(lab, options, edge::nonstop::run),

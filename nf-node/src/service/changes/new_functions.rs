@@ -51,6 +51,10 @@ pub(crate) fn needs_level_3(config: &ChainConfig, chain: &Chain) -> Option<&'sta
         ("`service_timeout`", !config.service_timeouts.is_empty()),
         ("`url` or `timeout_s` of a set", config.has_feeds()),
         ("a firewall that reads domains", chain.runs("domains")),
+        (
+            "a weight, backup, probe or end of an uplink",
+            config.uplinks.iter().any(|it| it.needs_level_3()),
+        ),
         ("`log_flows`", config.logs_flows()),
         ("a set of domains", config.sets.iter().any(|set| set.domains)),
         ("[chain.dns]", config.dns.is_some()),

@@ -186,6 +186,8 @@ impl Reloader {
 async fn apply_router(config: &NodeConfig, state: &NodeState) -> Result<bool, RoutingError> {
     let Some(routing) = state.routing() else { return Ok(false) };
     let external = state.served().default.chain.chain().external_addresses();
+    // A node that starts must not open the sessions that are shut.
+    state.apply_shut_sessions();
     routing.apply(config, &external).await
 }
 

@@ -7,6 +7,7 @@ mod worker;
 pub(crate) use worker::{EdgeWorker, Wiring};
 
 use crate::router::edge::SessionLanes;
+use crate::service::messages::routing_state::sessions::SessionChoice;
 use core::task::Waker;
 use core::time::Duration;
 use crossbeam::channel::Sender;
@@ -72,6 +73,8 @@ pub(crate) struct Notices {
     pub(crate) proposal: watch::Sender<Option<Arc<Proposal>>>,
     /// [`EdgeCounts::takeovers`], while this node is the speaker.
     pub(crate) reign: watch::Sender<Option<u64>>,
+    /// The sessions that an operator has shut. The thread only reads these.
+    pub(crate) shut: watch::Sender<Vec<SessionChoice>>,
 }
 
 impl Notices {

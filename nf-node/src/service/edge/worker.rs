@@ -5,11 +5,13 @@ use super::keys::KeyRing;
 use super::{EdgeCounts, EdgeStatus, EdgeThread, Notices, Order};
 use crate::router::edge::SessionLanes;
 use crate::service::messages::routing_log::{Entries, SessionPacket};
+use crate::service::messages::routing_state::sessions::SessionChoice;
 use core::time::Duration;
 use crossbeam::channel::{self, Receiver, TryRecvError};
 use nearstate_placement::system::routing_log::RoutingLog;
 use nearstate_routing::edge::{Edge, Plan, TableId, Unreadable};
 use nearstate_routing::{Instant, guarded};
+use nearstate_routing::{LinkId, Neighbour};
 use nearstate_store::consensus::Role;
 use nearstate_store::host::clock::{boot_now, wall_ms};
 use nearstate_store::host::world::{self, Next};
@@ -129,6 +131,23 @@ impl EdgeWorker {
             plan.tables.extend(kept.map(|(id, table)| (*id, table.clone())));
             self.edge.set_plan(Some(plan));
         }
+    }
+
+    fn peer_of(&self, choice: &SessionChoice) -> Option<Neighbour> {
+        let address = choice.peer.parse().ok().filter(|_| choice.node.is_none())?;
+        let (id, table) =
+            self.edge.plan().tables.iter().find(|(_, it)| it.name == choice.tenant)?;
+        table
+            .peers
+            .iter()
+            .any(|it| it.address == address)
+            .then_some(Neighbour { link: LinkId(id.0), address })
+    }
+
+    /// Returns whether this node runs the chosen session, and ends it if it `clears`.
+    pub(crate) fn find(&mut self, choice: &SessionChoice, clears: bool) -> bool {
+        let peer = self.peer_of(choice).filter(|_| self.edge.is_speaker());
+        peer.is_some_and(|it| !clears || self.edge.clear(now(), TableId(it.link.0), it.address))
     }
 
     /// Takes packets that another node has received.
@@ -316,6 +335,9 @@ impl EdgeWorker {
 
     fn look(&mut self, now: Instant) {
         self.look_at = Instant(now.0 + LOOK_NS);
+        let shut =
+            self.wiring.notices.shut.borrow().iter().filter_map(|it| self.peer_of(it)).collect();
+        self.edge.set_shut(shut);
         self.edge.set_clock(now, wall_ms() / 1000);
         let unreadable = self.unreadable.map(|error| error.to_string());
         let packets_lost = self.lanes.lost();

@@ -13,7 +13,7 @@ mod kernel_path;
 mod meter;
 pub(crate) mod nat;
 mod nat_records;
-mod routing;
+pub(crate) mod routing;
 mod sockets;
 mod store_client;
 
@@ -29,6 +29,7 @@ pub(crate) fn all(config: &NodeConfig) -> Vec<Box<dyn Feature>> {
     let counts = balancer::Counts::default();
     vec![
         Box::new(routing::Routing),
+        Box::new(routing::orders::Orders),
         Box::new(detours::Detours),
         Box::new(balancer::Balancer::new(sockets.clone(), counts.clone())),
         Box::new(feeds::Feeds::new(sockets.clone(), counts)),

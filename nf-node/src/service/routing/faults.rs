@@ -1,6 +1,7 @@
 //! Logs what the routers have found: unknown VLANs and zones, conflicts of addresses, uplinks, BFD.
 
 use crate::nf::topology::{Topology, Uplink};
+use crate::router::election::{Duty, Electorate};
 use crate::router::layout::{Attachment, BfdStanding, Conflict, Layout, UNTAGGED, UnknownVlan};
 use crate::router::neighbours::Station;
 use core::net::IpAddr;
@@ -19,6 +20,8 @@ pub(crate) struct FaultLog {
     unknown_vlans: BTreeSet<UnknownVlan>,
     misfits: BTreeSet<String>,
     uplinks_down: BTreeSet<String>,
+    /// The last settled duty on the first attachment of each interface.
+    duties: BTreeMap<String, Duty>,
     no_conflict_before: Time,
     /// The standing of each BFD session, and the number of its failures.
     bfd: BTreeMap<Station, (BfdStanding, u64)>,
@@ -45,6 +48,21 @@ impl FaultLog {
         }
         self.follow_zones(layout, topology);
         self.follow_bfd(layout);
+        self.follow_duties(layout);
+    }
+
+    fn follow_duties(&mut self, layout: &Layout) {
+        let board = &layout.board.election;
+        let leads =
+            layout.link_numbers().filter_map(|it| layout.attachment(layout.link(it)?.lead?));
+        for lead in leads.filter(|_| board.electorate() == Electorate::Several) {
+            let attachment = &lead.name;
+            let duty = board.duty(lead.wire());
+            if duty != Duty::Candidate && self.duties.insert(attachment.clone(), duty) != Some(duty)
+            {
+                tracing::info!(%attachment, "this node is {} for the shared address", duty.name());
+            }
+        }
     }
 
     fn follow_zones(&mut self, layout: &Layout, topology: &Topology) {
@@ -54,7 +72,10 @@ impl FaultLog {
         let down = down.map(|it| it.attachment.clone()).collect();
         let before = core::mem::replace(&mut self.uplinks_down, down);
         for uplink in self.uplinks_down.difference(&before) {
-            tracing::warn!(%uplink, "an uplink has no working default route: new flows avoid it");
+            tracing::warn!(
+                %uplink,
+                "an uplink has no working default route or probe: new flows avoid it"
+            );
         }
         for uplink in before.difference(&self.uplinks_down) {
             tracing::info!(%uplink, "an uplink is no longer down");

@@ -8,14 +8,17 @@ mod faults;
 mod interfaces;
 pub(crate) mod offer;
 mod second_probes;
+mod served;
 mod settings;
 mod speaker_thread;
+mod unnumbered;
 
 pub(crate) use faults::{FaultLog, misfits};
 pub(crate) use interfaces::Opener;
 pub(crate) use settings::{check_keys, read_key};
 pub(crate) use speaker_thread::{BgpStatus, SpeakerWorker};
 
+use crate::config::edge::DeadHops;
 use crate::config::node::{NodeConfig, NodeConfigError};
 use crate::config::router::RouterConfig;
 use crate::frame::LinkNumber;
@@ -36,11 +39,13 @@ use offer::Stock;
 use second_probes::SecondProbes;
 use settings::SpeakerSettings;
 use speaker_thread::{SpeakerThread, Wiring};
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use thiserror::Error;
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
+use unnumbered::FoundRouters;
 
 /// Longest wait for a packet thread or the speaker's thread. Both answer within a tenth of it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -48,6 +53,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest wait until they have acknowledged the end of their sessions.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often a node that leaves looks whether a backup has taken over.
+const HANDOVER_POLLS: usize = 6;
 
 /// Why a node cannot use the `[router]` of a configuration.
 #[derive(Debug, Error)]
@@ -83,6 +90,21 @@ fn parts<'a>(config: &'a NodeConfig, router: &'a RouterConfig) -> LayoutParts<'a
     LayoutParts { config: router, cluster, node, port, before: None, exchange: None }
 }
 
+/// What no member reaches.
+#[derive(Debug, Default)]
+pub(crate) struct Outages {
+    pub(crate) attachments: BTreeSet<String>,
+    pub(crate) hops: DeadHops,
+}
+
+/// What the layout in use follows from.
+#[derive(Default)]
+struct Applied {
+    /// The configuration with its keys, if it has unnumbered peers.
+    unnumbered: Option<(NodeConfig, settings::Keys)>,
+    routers: FoundRouters,
+}
+
 /// The routing of a node with a router.
 pub(crate) struct Routing {
     /// The layout in use.
@@ -95,6 +117,10 @@ pub(crate) struct Routing {
     /// Starts with the first configuration that has BGP, and runs until the node ends.
     speaker: OnceLock<SpeakerThread>,
     stock: watch::Sender<Stock>,
+    shut: watch::Sender<Vec<String>>,
+    /// Renewed once a second.
+    pub(crate) outages: watch::Sender<Outages>,
+    applied: tokio::sync::Mutex<Applied>,
     second_probes: SecondProbes,
     socket_lanes: OnceLock<Arc<SessionLanes>>,
     seed: u64,
@@ -112,7 +138,7 @@ impl Routing {
     ) -> Self {
         let layout = watch::Sender::new(layout);
         let stock = watch::Sender::default();
-        let (speaker, socket_lanes) = Default::default();
+        let (speaker, socket_lanes, shut, outages, applied) = Default::default();
         let second_probes = SecondProbes::new();
         Self {
             layout,
@@ -122,6 +148,9 @@ impl Routing {
             bells,
             speaker,
             stock,
+            shut,
+            outages,
+            applied,
             second_probes,
             socket_lanes,
             seed,
@@ -216,11 +245,58 @@ impl Routing {
     ) -> Result<bool, RoutingError> {
         let Some(router) = &config.router else { return Ok(false) };
         let keys = settings::read_keys(router)?;
+        let mut applied = self.applied.lock().await;
+        let has_new_key =
+            self.install(config, &applied.routers.fill(router), keys.clone(), external).await?;
+        applied.unnumbered =
+            router.peers().iter().any(|it| it.is_unnumbered()).then(|| (config.clone(), keys));
+        Ok(has_new_key)
+    }
+
+    /// Gives unnumbered peers the addresses of the routers that the packet threads have heard.
+    pub(crate) async fn learn_unnumbered_peers(&self) {
+        let Applied { unnumbered: Some((config, keys)), routers } = &mut *self.applied.lock().await
+        else {
+            return;
+        };
+        let Some((router, status)) = config.router.as_ref().zip(self.bgp()) else { return };
+        let layout = self.layout();
+        let heard = &layout.board.routers;
+        let mut has_news = false;
+        for station in (0..heard.len()).filter_map(|_| heard.pop()) {
+            let is_in_session = |address| {
+                status.peers.iter().any(|it| {
+                    (it.link, it.address) == (station.attachment.0, address)
+                        && it.state == "established"
+                })
+            };
+            has_news |= routers.note(
+                router,
+                layout.name_of(station.attachment),
+                station.address.ip(),
+                is_in_session,
+            );
+        }
+        if has_news
+            && let Err(error) = self.install(config, &routers.fill(router), keys.clone(), &[]).await
+        {
+            tracing::warn!(%error, "the node cannot use the address of a BGP peer: reload it");
+        }
+    }
+
+    async fn install(
+        &self,
+        config: &NodeConfig,
+        router: &RouterConfig,
+        keys: settings::Keys,
+        external: &[Address],
+    ) -> Result<bool, RoutingError> {
         if router.bgp.is_some() && self.speaker.get().is_none() {
             let wiring = Wiring {
                 first_pipe: self.first_bell(),
                 announcer: self.announcer.clone(),
                 stock: self.stock.subscribe(),
+                shut: self.shut.subscribe(),
                 layout: self.layout(),
             };
             let started = SpeakerThread::start(wiring, self.seed).map_err(RoutingError::Thread)?;
@@ -344,6 +420,20 @@ impl Routing {
         self.tell_first(tell).await.unwrap_or(0)
     }
 
+    /// Names the peers that get no session, by address or attachment.
+    pub(crate) fn set_shut(&self, peers: Vec<String>) {
+        self.shut.send_replace(peers);
+    }
+
+    /// Returns the next hops that do not answer this node.
+    pub(crate) fn silent_hops(&self) -> DeadHops {
+        let mut all = DeadHops::new();
+        for hop in self.layout().board.silent_hops() {
+            all.entry(hop.tenant.0).or_default().insert(hop.station.address.ip());
+        }
+        all
+    }
+
     /// Sets what the chain has to offer.
     pub(crate) fn set_stock(&self, stock: Stock) {
         self.stock.send_replace(stock);
@@ -368,8 +458,27 @@ impl Routing {
         timeout(ANSWER_TIMEOUT, answer).await.ok()?.ok()
     }
 
-    /// Withdraws all routes, and resolves when the routers should have stopped sending packets.
+    /// Resolves when switches and routers should have stopped sending packets to this node.
     pub(crate) async fn withdraw(&self) {
+        tokio::join!(self.leave_election(), self.withdraw_routes());
+    }
+
+    async fn leave_election(&self) {
+        let layout = self.layout();
+        layout.board.election.leave();
+        self.announcer.ring_all();
+        // A packet thread wakes no task. The last pause lets the other VLANs follow.
+        let mut was_followed = false;
+        for _ in 0..HANDOVER_POLLS {
+            let is_followed = layout.board.election.is_followed();
+            if !core::mem::replace(&mut was_followed, is_followed) && !is_followed {
+                return;
+            }
+            sleep(Duration::from_millis(2 * layout.poll_ms)).await;
+        }
+    }
+
+    async fn withdraw_routes(&self) {
         let Some(drain) = self.ask_speaker(SpeakerWorker::leave).await.flatten() else { return };
         if !self.wait_for(WITHDRAWAL_TIMEOUT, |status| status.is_flushed).await {
             tracing::warn!("not all BGP peers have acknowledged that this node leaves");

@@ -1,14 +1,12 @@
 //! Decides what a node announces: the prefixes of its chain, and only while it can forward.
 
-use crate::chain::Chain;
+use crate::chain::{Chain, Function};
 use crate::config::chain::ServiceConfig;
 use crate::config::router::side_name;
 use crate::functions::balancer::verdicts::Verdicts;
 use crate::nf::topology::{Topology, Uplink};
 use crate::packet::prefix::Prefix;
 use crate::pipe::driver::Trouble;
-use crate::router::layout::{BfdStanding, Gateway, Layout};
-use crate::router::neighbours::Station;
 use core::fmt;
 use nearstate_placement::Side;
 use nearstate_routing::IpNet;
@@ -30,6 +28,7 @@ pub(crate) struct Stock {
     /// Those of the services' addresses with a backend that is not known to be down.
     pub(super) live_services: Vec<IpNet>,
     pub(super) topology: Topology,
+    pub(super) has_nat64: bool,
 }
 
 impl Stock {
@@ -44,7 +43,8 @@ impl Stock {
             (own.attachment.clone(), prefixes(&|it| !foreign.clone().any(|from| from.holds(it))))
         };
         let pools_by_uplink = topology.uplinks.iter().map(of_uplink).collect();
-        Self { pools: prefixes(&|_| true), pools_by_uplink, topology, ..Self::default() }
+        let has_nat64 = chain.built_in().iter().any(|it| matches!(it, Function::Nat64(_)));
+        Self { has_nat64, pools: prefixes(&|_| true), pools_by_uplink, topology, ..Self::default() }
     }
 
     /// Adds the addresses of tenants on the node's outside. They belong to no uplink.
@@ -72,6 +72,7 @@ impl Stock {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Obstacle {
     Leaving,
+    Drained,
     Cluster(Trouble),
     /// All interfaces of this side are down.
     LinksDown(Side),
@@ -88,6 +89,7 @@ impl fmt::Display for Obstacle {
             Self::Cluster(Trouble::Standby) => f.write_str("another cluster has its addresses"),
             Self::Cluster(Trouble::Stalled) => f.write_str("a packet thread is stalled"),
             Self::Cluster(Trouble::CutOff) => f.write_str("it does not reach most other nodes"),
+            Self::Drained => f.write_str("it is drained, until `nearstate undrain`"),
             Self::Outdone => f.write_str("a link or an uplink is down, which another node has"),
             Self::LinksDown(side) => write!(f, "its links {} are down", side_name(*side)),
             Self::NoRoutes(side) => write!(
@@ -100,42 +102,9 @@ impl fmt::Display for Obstacle {
     }
 }
 
-/// Returns why a node cannot pass packets between its sides. `has_routes` tells of a needed peer
-/// whether the node has routes from it.
-pub(super) fn obstacle_on_links(
-    layout: &Layout,
-    topology: &Topology,
-    needed: &[Station],
-    has_routes: impl Fn(Station) -> bool,
-) -> Option<Obstacle> {
-    let side_of =
-        |station: &Station| topology.side_of(&layout.attachment(station.attachment)?.zone);
-    let works = |gateway: &Gateway| {
-        let link =
-            layout.attachment(gateway.station.attachment).map(|it| layout.board.link(it.link));
-        let has_failed = gateway.has_bfd && gateway.status.bfd() == BfdStanding::Down;
-        !gateway.status.is_silent() && !has_failed && link.is_some_and(|link| !link.is_down)
-    };
-    [Side::Outside, Side::Inside].into_iter().skip(layout.has_one_side.into()).find_map(|side| {
-        let mut own = layout.attachments().filter(|it| topology.side_of(&it.zone) == Some(side));
-        if own.all(|attachment| layout.board.link(attachment.link).is_down) {
-            return Some(Obstacle::LinksDown(side));
-        }
-        let mut peers = needed.iter().filter(|peer| side_of(peer) == Some(side)).peekable();
-        let mut defaults =
-            layout.gateways.iter().filter(|it| it.is_default && side_of(&it.station) == Some(side));
-        let has_way =
-            peers.peek().is_none() || peers.any(|it| has_routes(*it)) || defaults.any(works);
-        (!has_way).then_some(Obstacle::NoRoutes(side))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame::LinkNumber;
-    use crate::port::LinkStatus;
-    use crate::router::layout::LayoutParts;
 
     #[test]
     fn a_provider_gets_no_pool_of_another_uplink() {
@@ -146,36 +115,5 @@ mod tests {
         let found = Stock::of(&chain, chain.topology().clone()).pools_by_uplink;
         let found = found.iter().map(|(name, pools)| format!("{name} {pools:?}"));
         assert!(found.eq(["a [198.18.0.1/32, 198.19.0.0/31]", "b [198.18.0.1/32, 198.19.0.2/31]"]));
-    }
-
-    fn layout(routes: &str) -> Layout {
-        let text = format!(
-            "inside.addresses = ['10.0.0.1/24']\n\
-             [outside]\naddresses = ['192.0.2.2/24']\nroutes = [{routes}]\n"
-        );
-        let config = &toml::from_str(&text).unwrap();
-        let port = None;
-        let before = None;
-        let exchange = None;
-        Layout::new(LayoutParts { config, cluster: "c", node: "n", port, before, exchange })
-    }
-
-    #[test]
-    fn a_node_needs_a_link_on_each_side_and_routes_where_it_learns_them() {
-        let peers = [1, 3].map(|host| Station::new(Side::Outside, Address::v4([192, 0, 2, host])));
-        let obstacle = |layout: &Layout, needed: &[Station], with_routes: &[Station]| {
-            obstacle_on_links(layout, &Topology::default(), needed, |it| with_routes.contains(&it))
-        };
-        let bare = layout("");
-        let no_routes = Some(Obstacle::NoRoutes(Side::Outside));
-        assert_eq!(obstacle(&bare, &[], &[]), None);
-        assert_eq!(obstacle(&bare, &peers, &[]), no_routes);
-        assert_eq!(obstacle(&bare, &peers, &peers[1..]), None);
-        assert_eq!(obstacle(&layout("'default via 192.0.2.9'"), &peers, &[]), None);
-        assert_eq!(obstacle(&layout("'10.9.0.0/16 via 192.0.2.9'"), &peers, &[]), no_routes);
-        let mut down = LinkStatus::default();
-        down.is_down = true;
-        bare.board.set_link(LinkNumber::from(Side::Inside), down);
-        assert_eq!(obstacle(&bare, &[], &[]), Some(Obstacle::LinksDown(Side::Inside)));
     }
 }

@@ -2,13 +2,13 @@
 
 use super::offer::network;
 use crate::config::node::{NodeConfig, NodeConfigError};
-use crate::config::router::{BgpConfig, BgpPeer, RouterConfig};
+use crate::config::router::{BgpConfig, BgpPeer, MTU_MIN, RouterConfig};
 use crate::packet::headers::neighbour;
 use crate::router::layout::Layout;
 use crate::router::neighbours::Station;
 use core::net::{IpAddr, Ipv4Addr};
 use core::time::Duration;
-use nearstate_routing::{Md5Key, PeerConfig, SpeakerConfig};
+use nearstate_routing::{Md5Key, Neighbour, PeerConfig, SpeakerConfig};
 use nearstate_store::fnv::fnv;
 use std::fs::File;
 use std::io::Read;
@@ -20,6 +20,7 @@ const KEY_FILE_BYTES_MAX: u64 = 1024;
 const MTU_USUAL: usize = 1500;
 
 /// The key of each peer, in the order of the configuration.
+#[derive(Clone)]
 pub(super) struct Keys(Vec<Option<Md5Key>>);
 
 /// Checks that the node can read the keys of its BGP peers.
@@ -49,7 +50,7 @@ pub(crate) fn read_key(path: &Path) -> Result<Md5Key, NodeConfigError> {
 pub(super) struct SpeakerSettings {
     pub(super) speaker: SpeakerConfig,
     /// The peers that the node needs routes from.
-    pub(super) needed: Vec<Station>,
+    pub(super) needed: Vec<Neighbour>,
     pub(super) drain: Duration,
     pub(super) withdraws_dead_services: bool,
 }
@@ -78,7 +79,7 @@ impl SpeakerSettings {
         let mut needed = Vec::new();
         for (peer, key) in bgp.peers.iter().zip(keys.0) {
             let Some(mut settings) = peer_settings(peer, router, layout) else { continue };
-            needed.extend(peer.is_needed().then(|| Station::from(settings.neighbour)));
+            needed.extend(peer.is_needed().then_some(settings.neighbour));
             settings.key = key;
             speaker.peers.push(settings);
         }
@@ -104,10 +105,11 @@ fn router_id(config: &NodeConfig, router: &RouterConfig, bgp: &BgpConfig) -> Ipv
 fn peer_settings(peer: &BgpPeer, router: &RouterConfig, layout: &Layout) -> Option<PeerConfig> {
     let attachment = layout.named(router.attachment_of(peer)?.name)?;
     let station = Station::new(attachment.id, peer.address.into());
-    let local = layout.node_address_towards(station)?.ip();
+    let far = layout.far_peers.iter().find(|it| it.station == station);
+    let local = far.map(|it| it.local).or(layout.node_address_towards(station))?.ip();
     let config = &attachment.config;
     let mut settings = PeerConfig::new(station.into(), peer.asn, local);
-    for own in &config.node_addresses {
+    for own in config.node_addresses.iter().chain(far.and(Some(&local))) {
         match own {
             IpAddr::V4(own) => settings.next_hop_v4 = Some(*own),
             IpAddr::V6(own) => settings.next_hop_v6 = Some(*own),
@@ -119,7 +121,7 @@ fn peer_settings(peer: &BgpPeer, router: &RouterConfig, layout: &Layout) -> Opti
     settings.next_hop_link_local = Some(neighbour::link_local(node_mac));
     settings.families = peer.families();
     settings.hold_time = Duration::from_secs(peer.hold_time_s.into());
-    settings.is_passive = peer.passive;
+    settings.is_passive = peer.passive || peer.is_unnumbered();
     settings.has_bfd = peer.bfd;
     settings.checks_ttl = peer.check_ttl;
     settings.mtu = config.mtu.unwrap_or(link_mtu).min(link_mtu).min(MTU_USUAL);
@@ -132,5 +134,15 @@ fn peer_settings(peer: &BgpPeer, router: &RouterConfig, layout: &Layout) -> Opti
     settings.prefixes_max = peer.prefixes_max.unwrap_or(settings.prefixes_max);
     settings.on_link = config.addresses.iter().map(|own| network(&own.network)).collect();
     settings.own_addresses = shared.chain(config.node_addresses.iter().copied()).collect();
+    settings.export.clone_from(&peer.export);
+    settings.allowas_in = peer.allowas_in.unwrap_or(0);
+    settings.local_as = peer.local_as;
+    settings.helps_restart = peer.graceful_restart != Some(false);
+    settings.loopbacks = layout.far_peers.iter().map(|it| it.local.ip().into()).collect();
+    if let Some(far) = far {
+        // The session hears no ICMP errors, so its packets stay below all usual MTUs.
+        (settings.neighbour, settings.next_hop_link_local, settings.mtu) =
+            (far.neighbour(), None, MTU_MIN);
+    }
     Some(settings)
 }

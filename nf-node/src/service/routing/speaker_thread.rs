@@ -1,7 +1,8 @@
 //! The thread of the BGP speaker. A table of a million routes must not delay packets or heartbeats,
 //! so the speaker shares its thread with neither, and yields to both.
 
-use super::offer::{self, Obstacle, Stock};
+use super::offer::{Obstacle, Stock};
+use super::served::{AllUnserved, Reachability};
 use super::settings::SpeakerSettings;
 use crate::pipe::driver::Announcer;
 use crate::router::layout::{BfdStanding, Layout};
@@ -10,10 +11,13 @@ use crate::router::peers::Exchange;
 use core::net::Ipv4Addr;
 use core::time::Duration;
 use crossbeam::channel::{self, Receiver, Sender, TryRecvError};
-use nearstate_routing::{FibWriter, Instant, LinkId, Offer, PeerReport, Speaker};
+use nearstate_routing::fib::HOPS_MAX;
+use nearstate_routing::{
+    FibWriter, Instant, IpNet, LinkId, Neighbour, Offer, PeerReport, RouteQuery, Speaker,
+};
 use nearstate_store::Doorbell;
 use nearstate_store::host::clock::boot_now;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::{io, thread};
 use tokio::sync::watch;
@@ -34,6 +38,7 @@ pub(crate) struct BgpStatus {
     pub(crate) router_id: Option<Ipv4Addr>,
     /// Why the node announces nothing.
     pub(crate) obstacle: Option<Obstacle>,
+    pub(crate) unserved: AllUnserved,
     /// The link of a peer is the number of its attachment.
     pub(crate) peers: Vec<PeerReport>,
     /// The number of learned routes.
@@ -49,6 +54,8 @@ pub(super) struct Wiring {
     pub(super) first_pipe: Arc<Doorbell>,
     pub(super) announcer: Announcer,
     pub(super) stock: watch::Receiver<Stock>,
+    /// The peers that an operator wants no session with.
+    pub(super) shut: watch::Receiver<Vec<String>>,
     pub(super) layout: Arc<Layout>,
 }
 
@@ -75,7 +82,7 @@ impl SpeakerThread {
             exchange: exchange.clone(),
             publisher,
             bfd: BTreeMap::new(),
-            offer: Offer::default(),
+
             is_leaving: false,
             look_at: Instant(0),
         };
@@ -109,7 +116,6 @@ pub(crate) struct SpeakerWorker {
     exchange: Arc<Exchange>,
     publisher: watch::Sender<Arc<BgpStatus>>,
     bfd: BTreeMap<Station, SeenBfd>,
-    offer: Offer,
     is_leaving: bool,
     look_at: Instant,
 }
@@ -164,11 +170,8 @@ impl SpeakerWorker {
     fn round(&mut self) -> Duration {
         let now = now();
         let Self { speaker, exchange, .. } = self;
-        let mut receive = || {
-            exchange
-                .lanes
-                .receive(|it| speaker.on_packet(now, LinkId(it.party.attachment.0), &it.packet))
-        };
+        let mut receive =
+            || exchange.lanes.receive(|it| speaker.on_packet(now, it.party.link, &it.packet));
         let received = (0..SEGMENTS_AT_ONCE).take_while(|_| receive()).count();
         self.follow_bfd(now);
         self.speaker.poll(now);
@@ -178,7 +181,7 @@ impl SpeakerWorker {
         }
         let Self { speaker, exchange, wiring, .. } = self;
         let mut has_sent = false;
-        while exchange.lanes.send(|packet| speaker.poll_packet(now, packet).map(Station::from)) {
+        while exchange.lanes.send(|packet| speaker.poll_packet(now, packet)) {
             has_sent = true;
         }
         if has_sent {
@@ -227,20 +230,25 @@ impl SpeakerWorker {
     fn look(&mut self, now: Instant) {
         self.look_at = Instant(now.0 + LOOK_NS);
         let layout = &self.wiring.layout;
-        for peer in &self.settings.speaker.peers {
+        for peer in self.settings.speaker.peers.iter().filter(|it| !it.neighbour.link.is_far()) {
             let attachment = layout.attachment(Station::from(peer.neighbour).attachment);
             let is_up = attachment.is_some_and(|it| !layout.board.link(it.link).is_down);
             self.speaker.on_link(now, peer.neighbour.link, is_up);
         }
-        let peers = self.speaker.peers(now);
-        let obstacle = self.obstacle(&peers);
-        self.make_offer(now, obstacle);
+        let shut = self.wiring.shut.borrow().iter().flat_map(|it| self.peers_named(it)).collect();
+        self.speaker.set_shut(now, &shut);
+        self.wiring.stock.mark_unchanged();
+        let Decision { obstacle, offer, unserved } = self.decide();
+        let withheld = unserved.iter().map(|(peer, all)| (*peer, all.keys().copied().collect()));
+        self.speaker.set_offer_without(offer, withheld.collect());
+        log_unserved(&self.publisher.borrow().unserved, &unserved);
         let config = &self.settings.speaker;
         let status = BgpStatus {
             asn: config.asn,
             router_id: config.peers.first().map(|_| config.router_id),
             obstacle,
-            peers,
+            unserved,
+            peers: self.speaker.peers(now),
             routes: self.speaker.route_count(),
             segments_lost: self.exchange.lanes.lost(),
             is_flushed: self.speaker.is_flushed(),
@@ -252,34 +260,32 @@ impl SpeakerWorker {
         }
     }
 
-    fn obstacle(&self, peers: &[PeerReport]) -> Option<Obstacle> {
-        let has_routes = |peer: Station| {
-            let is_it =
-                |it: &&PeerReport| it.link == peer.attachment.0 && it.address == peer.address.ip();
-            peers.iter().find(is_it).is_some_and(|it| it.state == "established" && it.accepted > 0)
-        };
+    /// Decides what the node announces, and what it holds back from single peers.
+    fn decide(&self) -> Decision {
         let Wiring { announcer, stock, layout, .. } = &self.wiring;
-        let on_links = || {
-            offer::obstacle_on_links(
-                layout,
-                &stock.borrow().topology,
-                &self.settings.needed,
-                has_routes,
-            )
+        let stock = &*stock.borrow();
+        let settings = &self.settings;
+        let supply = &self.speaker.supply();
+        let silent = &layout.board.silent_hops();
+        let ways = Reachability {
+            layout,
+            stock,
+            settings,
+            supply,
+            silent,
+            learned: &|it| self.hops_of(it),
         };
-        let leaving = self.is_leaving.then_some(Obstacle::Leaving);
-        let own = leaving.or_else(|| announcer.trouble().map(Obstacle::Cluster)).or_else(on_links);
-        own.or(layout.board.is_outdone().then_some(Obstacle::Outdone))
-    }
-
-    fn make_offer(&mut self, now: Instant, obstacle: Option<Obstacle>) {
-        let stock = self.wiring.stock.borrow_and_update();
-        let services = match self.settings.withdraws_dead_services {
-            true => &stock.live_services,
-            false => &stock.services,
-        };
+        let wish = self.is_leaving.then_some(Obstacle::Leaving).or(layout
+            .board
+            .election
+            .is_drained()
+            .then_some(Obstacle::Drained));
+        let own = wish.or(announcer.trouble().map(Obstacle::Cluster)).or_else(|| ways.obstacle());
+        let obstacle = own.or(layout.board.is_outdone().then_some(Obstacle::Outdone));
+        let services =
+            if settings.withdraws_dead_services { &stock.live_services } else { &stock.services };
         let on_link = |(name, pools): &(String, Vec<_>)| {
-            Some((LinkId(self.wiring.layout.named(name)?.id.0), pools.clone()))
+            Some((LinkId(layout.named(name)?.id.0), pools.clone()))
         };
         let offer = Offer {
             can_forward: obstacle.is_none(),
@@ -287,9 +293,47 @@ impl SpeakerWorker {
             pools_by_link: stock.pools_by_uplink.iter().filter_map(on_link).collect(),
             services: services.clone(),
         };
-        if offer != self.offer {
-            self.offer = offer;
-            self.speaker.set_offer(now, self.offer.clone());
+        Decision { obstacle, unserved: ways.unserved(&offer), offer }
+    }
+
+    /// Returns the next hops of the learned routes to exactly one prefix.
+    fn hops_of(&self, prefix: IpNet) -> Vec<Station> {
+        let mut query = RouteQuery::new(HOPS_MAX);
+        query.within = Some(prefix);
+        let exact =
+            self.speaker.routes(&query).into_iter().filter(|it| it.prefix.parse() == Ok(prefix));
+        exact.map(|it| Neighbour { link: LinkId(it.link), address: it.via }.into()).collect()
+    }
+
+    /// Returns the peers with an address, or on the attachment with a name.
+    fn peers_named(&self, name: &str) -> Vec<Neighbour> {
+        let is_it = |it: &Neighbour| {
+            name.parse() == Ok(it.address)
+                || self.wiring.layout.name_of(Station::from(*it).attachment) == name
+        };
+        self.settings.speaker.peers.iter().map(|it| it.neighbour).filter(is_it).collect()
+    }
+
+    /// Returns the number of these peers, and ends their sessions if it `clears`.
+    pub(crate) fn find(&mut self, name: &str, clears: bool) -> usize {
+        let peers = self.peers_named(name);
+        peers.iter().filter(|_| clears).for_each(|peer| self.speaker.clear(now(), *peer));
+        peers.len()
+    }
+}
+
+struct Decision {
+    obstacle: Option<Obstacle>,
+    offer: Offer,
+    unserved: AllUnserved,
+}
+
+/// Logs one example for each new reason of each peer.
+fn log_unserved(before: &AllUnserved, now: &AllUnserved) {
+    for (peer, all) in now.iter().filter(|(peer, all)| before.get(peer) != Some(all)) {
+        let mut told = BTreeSet::from_iter(before.get(peer).into_iter().flat_map(BTreeMap::values));
+        for (prefix, why) in all.iter().filter(|(_, why)| told.insert(why)) {
+            tracing::info!("BGP peer {}: {prefix} is not announced: {why}", peer.address);
         }
     }
 }
@@ -297,7 +341,7 @@ impl SpeakerWorker {
 fn log_obstacle(obstacle: Option<Obstacle>, has_announced: bool) {
     match obstacle {
         None => tracing::info!("this node can forward, and announces its routes by BGP"),
-        Some(why) if has_announced && why != Obstacle::Leaving => {
+        Some(why) if has_announced && ![Obstacle::Leaving, Obstacle::Drained].contains(&why) => {
             tracing::warn!("this node withdraws its routes from BGP, because {why}");
         }
         Some(why) => tracing::info!("this node announces no routes by BGP, because {why}"),

@@ -99,10 +99,14 @@ pub(super) async fn plan(state: &NodeState, thread: &EdgeThread) {
         let is_fresh = planned.as_ref().is_some_and(|(known, ..)| *known == reign)
             || state.tenants.fetch(&state.cluster, 0).await.is_ok();
         let roster = state.tenants.roster();
-        let own = state.own_side();
+        let mut own = state.own_side();
+        own.dead_hops =
+            state.routing().map(|it| it.outages.borrow().hops.clone()).unwrap_or_default();
         let level = state.cluster.view.settings().level;
         if told_level.replace(level) != Some(level) {
             thread.order(move |worker| worker.edge.set_level(level));
+            // The level decides what the log can hold of a plan.
+            planned = None;
         }
         let basis = Some((reign, roster.revision, own.clone()));
         if is_fresh && basis != planned {

@@ -21,6 +21,7 @@ use crate::service::messages::detours::DetourReport;
 use crate::service::messages::live::PipeLoad;
 use crate::service::messages::node_steering::NodeSteering;
 use crate::service::messages::refusal::Refusal;
+use crate::service::messages::routing_state::sessions::SessionChoice;
 use crate::service::routing::Routing;
 use crate::state::cluster::LocalShard;
 use nearstate_placement::Side;
@@ -61,6 +62,16 @@ pub(crate) struct NodeState {
 }
 
 impl NodeState {
+    /// Tells both BGP speakers which sessions stay shut.
+    pub(crate) fn apply_shut_sessions(&self) {
+        let shut = SessionChoice::all_shut(&self.cluster.view.records());
+        if let Some(routing) = self.routing() {
+            routing
+                .set_shut(shut.iter().filter_map(|it| it.own_peer(&self.profile.name)).collect());
+        }
+        self.edge.notices.shut.send_replace(shut);
+    }
+
     /// Returns the counters of each packet thread, once they run.
     pub(crate) fn pipe_counters(&self) -> &[Arc<Counters>] {
         self.pipes.get().map_or(&[], |pipes| &pipes.counters)
@@ -119,6 +130,8 @@ impl NodeState {
         let topology = chain.topology();
         for it in layout.attachments() {
             own.attach(&it.config, topology.side_of(&it.zone) == Some(Side::Outside));
+            let uplink = topology.uplinks.iter().find(|uplink| uplink.attachment == it.name);
+            uplink.inspect(|uplink| own.set_uplink(&uplink.sources));
         }
         own
     }

@@ -198,7 +198,7 @@ impl Surroundings<'_> {
         }
     }
 
-    fn check_level(&self, novelty: &str, is_by_tenant: bool) -> Result<(), TenantError> {
+    pub(super) fn check_level(&self, novelty: &str, is_by_tenant: bool) -> Result<(), TenantError> {
         match self.level {
             LEVEL_3.. => Ok(()),
             _ if is_by_tenant => {
@@ -288,6 +288,14 @@ impl Surroundings<'_> {
             room.check(tenant, old)?;
         }
         self.place_at_edge(tenant)?;
+        if let Some(edge) = &self.roster.edge {
+            tenant
+                .file
+                .peers
+                .iter()
+                .enumerate()
+                .try_for_each(|(at, peer)| peer.check_policy(at, edge.file.asn))?;
+        }
         let chain = tenant.chain(self.map.slots)?;
         let novelty =
             needs_level_3(&tenant.file.chain, &chain).or(tenant.file.ability_of_level_3());

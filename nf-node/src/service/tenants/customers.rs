@@ -139,6 +139,10 @@ impl Surroundings<'_> {
         if let Some((name, _)) = self.roster.claimant(&[Prefix::alone(file.address.into())], "") {
             return require(false, "address", || format!("belongs to the tenant {name}"));
         }
+        file.peers
+            .iter()
+            .find_map(EdgePeer::needs_level_3)
+            .map_or(Ok(()), |it| self.check_level(it, false))?;
         if self.own.has_router() {
             file.check_beside(self.own)?;
         }

@@ -3,9 +3,10 @@
 use super::{ChainConfig, ChainConfigError, FunctionName};
 use crate::config::address_plan::addresses_of;
 use crate::config::node::NAME_BYTES_MAX;
-use crate::nf::topology::{INSIDE, OUTSIDE, Uplink, Zone, ZoneId, Zones};
+use crate::duration;
+use crate::nf::topology::{INSIDE, OUTSIDE, Uplink, UplinkTerms, Zone, ZoneId, Zones};
 use crate::packet::prefix::Prefix;
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr};
 use nearstate_placement::Side;
 use nearstate_store::pools::spec::ADDRESSES_MAX;
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,8 @@ const ZONES_MAX: usize = 1024;
 const NETWORKS_MAX: usize = 16_384;
 /// Most uplinks of a chain.
 const UPLINKS_MAX: usize = 16;
+/// Most hosts that an uplink probes.
+const PROBES_MAX: usize = 4;
 /// Most prefixes of all uplinks together. The router looks through them for each packet.
 const UPLINK_PREFIXES_MAX: usize = 64;
 /// Words that have another meaning where a rule names zones.
@@ -64,6 +67,50 @@ pub struct UplinkConfig {
     pub attachment: String,
     /// The sources of its packets: addresses of a NAT, or routed prefixes.
     pub addresses: Vec<Prefix>,
+    /// Its share of the hosts. The default is 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weight: Option<u8>,
+    /// Whether it gets new mappings only while all other uplinks are down.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub backup: bool,
+    /// Hosts beyond the gateway. The uplink is down while none of them answers pings.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub probes: Vec<Ipv4Addr>,
+    /// The time after which the mappings of an uplink that is down end. The default is never.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "duration::optional_seconds"
+    )]
+    pub end_after_s: Option<u32>,
+}
+
+impl UplinkConfig {
+    /// Whether it has a key that release 0.3.0 cannot read.
+    #[doc(hidden)]
+    pub const fn needs_level_3(&self) -> bool {
+        self.weight.is_some()
+            || self.backup
+            || !self.probes.is_empty()
+            || self.end_after_s.is_some()
+    }
+
+    fn terms(&self, at: usize) -> Result<UplinkTerms, ChainConfigError> {
+        let Self { weight, backup: is_backup, probes, end_after_s, .. } = self.clone();
+        if weight == Some(0) {
+            return Err(wrong(format!("uplink.{at}.weight"), "write 1 to 255, or backup = true"));
+        }
+        let names_no_host = |it: &Ipv4Addr| {
+            it.is_unspecified() || it.is_loopback() || it.is_multicast() || it.is_broadcast()
+        };
+        if probes.len() > PROBES_MAX || probes.iter().any(names_no_host) {
+            return Err(wrong(
+                format!("uplink.{at}.probes"),
+                format!("name up to {PROBES_MAX} hosts beyond the gateway"),
+            ));
+        }
+        Ok(UplinkTerms { weight, is_backup, probes, end_after_s })
+    }
 }
 
 fn wrong(key: impl Into<String>, message: impl Into<String>) -> ChainConfigError {
@@ -177,7 +224,9 @@ impl ChainConfig {
         let prefixes = self.uplinks.iter().map(|uplink| uplink.addresses.len()).sum();
         at_most("uplink", "prefixes in its uplinks", prefixes, UPLINK_PREFIXES_MAX)?;
         let mut uplinks: Vec<Uplink> = Vec::new();
-        for (at, UplinkConfig { attachment, addresses }) in self.uplinks.iter().enumerate() {
+        for (at, uplink @ UplinkConfig { attachment, addresses, .. }) in
+            self.uplinks.iter().enumerate()
+        {
             let at_name = |message: String| wrong(format!("uplink.{at}.attachment"), message);
             let at_addresses = |message: String| wrong(format!("uplink.{at}.addresses"), message);
             check_name(attachment).map_err(at_name)?;
@@ -196,7 +245,8 @@ impl ChainConfig {
                     return Err(at_addresses(message));
                 }
             }
-            uplinks.push(Uplink::new(attachment.clone(), addresses.clone()));
+            uplinks
+                .push(Uplink::new(attachment.clone(), addresses.clone()).with(uplink.terms(at)?));
         }
         Ok(uplinks)
     }

@@ -14,7 +14,7 @@ pub use peer::EdgePeer;
 pub(crate) use peer::PEER_TABLE;
 pub use plan::{check_plan_size, own_table, table_of};
 pub use plan::{is_unreadable, plan_of};
-pub use site::OwnSide;
+pub use site::{DeadHops, OwnSide};
 pub use vpn::VpnConfig;
 pub(crate) use vpn::{VPN_TABLE, check_customer};
 
@@ -140,6 +140,7 @@ impl EdgeFile {
         self.check_transports()?;
         peer::check_all(&self.peers, OWN_PEERS_MAX)?;
         for (at, peer) in self.peers.iter().enumerate() {
+            peer.check_policy(at, *asn)?;
             let labelled = peer.families().into_iter().find(|family| family.has_labels());
             if let Some(family) = labelled.filter(|_| peer.asn != *asn) {
                 return require(false, &format!("peer.{at}.families"), || {
@@ -182,16 +183,10 @@ impl EdgeFile {
         require(!own.is_taken(address), "address", || {
             format!("is {address}, which a node, a gateway or the chain has: give a free one")
         })?;
-        for (at, TransportConfig { to, via, .. }) in self.transports.iter().enumerate() {
+        for (at, TransportConfig { via, .. }) in self.transports.iter().enumerate() {
             let is_neighbour = own.is_outside(*via) && !own.has(*via);
             require(is_neighbour, &format!("transport.{at}.via"), || {
                 format!("is {via}, which is no neighbour in a network of the nodes' outside")
-            })?;
-            let has_rival = self.transports.iter().any(|it| it.to == *to && it.via != *via);
-            require(!has_rival || own.is_gateway(*via), &format!("transport.{at}.via"), || {
-                format!(
-                    "is {via}, whose failure no node would notice: name it in a route of [router]"
-                )
             })?;
         }
         for (at, peer) in self.peers.iter().enumerate() {

@@ -1,12 +1,12 @@
 //! The settings of a BGP session that belongs to the cluster.
 
 use super::{OwnSide, is_routable};
-use crate::config::router::{PREPEND_MAX, check_asn};
+use crate::config::router::{PREPEND_MAX, PeerPolicy, check_asn, peer_as};
 use crate::config::tenant::{TenantError, require};
 use crate::config::text::Table;
 use crate::duration;
 use core::net::{IpAddr, Ipv4Addr};
-use nearstate_routing::{COMMUNITIES_MAX, Community, Family, PrefixRule};
+use nearstate_routing::{ANY_EXTERNAL_AS, COMMUNITIES_MAX, Community, Family, PrefixRule};
 use serde::Deserialize;
 use std::path::Path;
 
@@ -39,30 +39,43 @@ pub(crate) const PEER_TABLE: Table = (
         "med",
         "local-preference",
         "prefixes-max",
+        "allowas-in",
+        "local-as",
     ],
 );
 
 /// A line of a peer's `announce`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub(super) enum Offered {
+pub(super) struct Offered {
+    pub(super) subject: Subject,
+    pub(super) rule: PrefixRule,
+}
+
+/// The routes that a line is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Subject {
     Pools,
     Services,
     /// A default route, whether or not the table has one.
     Default,
-    Rule(PrefixRule),
+    /// Those of the table that the rule matches.
+    Table,
 }
 
 impl TryFrom<String> for Offered {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        match text.trim() {
-            "pools" => Ok(Self::Pools),
-            "services" => Ok(Self::Services),
-            "default" => Ok(Self::Default),
-            rule => rule.parse().map(Self::Rule),
-        }
+        let (first, rest) = text.trim().split_once(' ').unwrap_or((text.trim(), ""));
+        let of_all = || format!("all {rest}").parse();
+        let (subject, rule): (_, PrefixRule) = match first {
+            "pools" => (Subject::Pools, of_all()?),
+            "services" => (Subject::Services, of_all()?),
+            _ => (Subject::Table, text.trim().parse()?),
+        };
+        let is_default = first == "default" && !rule.has_conditions();
+        Ok(Self { subject: if is_default { Subject::Default } else { subject }, rule })
     }
 }
 
@@ -73,8 +86,8 @@ impl TryFrom<String> for Offered {
 pub struct EdgePeer {
     /// The router's address.
     pub address: IpAddr,
-    /// The number of its autonomous system.
-    #[serde(rename = "as", alias = "asn")]
+    /// The number of its autonomous system; 0 for any external one.
+    #[serde(rename = "as", alias = "asn", deserialize_with = "peer_as::deserialize")]
     pub asn: u32,
     /// The own address. The default is the shared one in the peer's network, or else the edge's.
     pub local: Option<IpAddr>,
@@ -105,6 +118,8 @@ pub struct EdgePeer {
     pub(super) med: Option<u32>,
     pub(super) local_preference: Option<u32>,
     pub(super) prefixes_max: Option<u32>,
+    pub(super) allowas_in: Option<u8>,
+    pub(super) local_as: Option<u32>,
 }
 
 const fn default_bfd_interval_ms() -> u32 {
@@ -157,7 +172,13 @@ impl EdgePeer {
                  use no link-local addresses"
             )
         })?;
-        check_asn(self.asn).or_else(|it| require(false, &key("as"), || format!("must be {it}")))?;
+        if self.asn != ANY_EXTERNAL_AS {
+            check_asn(self.asn)
+                .or_else(|it| require(false, &key("as"), || format!("must be {it}")))?;
+        }
+        require(!self.as_override || self.asn != ANY_EXTERNAL_AS, &key("as-override"), || {
+            "needs the number of the peer's AS in `as`".into()
+        })?;
         let is_alike = self.local.is_none_or(|local| local.is_ipv4() == address.is_ipv4());
         require(is_alike, &key("local"), || format!("must have the IP version of {address}"))?;
         require(!self.families().is_empty(), &key("families"), || {
@@ -194,6 +215,40 @@ impl EdgePeer {
         Ok(())
     }
 
+    /// Names a setting that release 0.3.0 cannot read.
+    #[doc(hidden)]
+    pub fn needs_level_3(&self) -> Option<&'static str> {
+        let announced = self.announce.iter().flatten().map(|it| &it.rule);
+        let has_clauses =
+            self.accept.iter().flatten().chain(announced).any(PrefixRule::has_clauses);
+        let settings = [
+            ("a rule with `community`, `path` or `set`", has_clauses),
+            ("`allowas-in`", self.allowas_in.is_some()),
+            ("`local-as`", self.local_as.is_some()),
+            ("any external AS", self.asn == ANY_EXTERNAL_AS),
+        ];
+        settings.into_iter().find_map(|(name, is_used)| is_used.then_some(name))
+    }
+
+    /// Checks that BGP can carry out the policy of the peer with this index, for an edge's AS.
+    #[doc(hidden)]
+    pub fn check_policy(&self, at: usize, own_as: u32) -> Result<(), TenantError> {
+        let policy = PeerPolicy {
+            own_as,
+            peer_as: self.asn,
+            local_as: self.local_as,
+            allowas_in: self.allowas_in.unwrap_or(0),
+            accept: self.accept.as_deref().unwrap_or_default(),
+            export_key: "announce",
+            export: &Vec::from_iter(self.announce.iter().flatten().map(|it| it.rule.clone())),
+        };
+        policy.check().or_else(|it| {
+            require(false, &format!("peer.{at}.{}", it.key), || {
+                format!("has {}; it must be {}", it.found, it.expected)
+            })
+        })
+    }
+
     /// Returns the probable mistakes. A silent speaker is replaced within `failover_ms`.
     #[doc(hidden)]
     pub fn warnings(&self, own_asn: u32, failover_ms: u64) -> Vec<String> {
@@ -210,6 +265,9 @@ impl EdgePeer {
                 )
             }));
         }
+        all.extend(
+            (self.prepend > 0 && self.asn == own_asn).then(|| PeerPolicy::unsent_prepend(address)),
+        );
         // The speaker may fall silent just before its next packet is due.
         let spare_ms = u64::from(self.bfd_interval_ms) * u64::from(self.bfd_multiplier - 1);
         all.extend((self.bfd && spare_ms < failover_ms).then(|| {

@@ -1,15 +1,17 @@
 //! Turns the files of the edge and of its customers into the plan of the speaker.
 
-use super::peer::Offered;
+use super::DeadHops;
+use super::peer::{Offered, Subject};
 use super::site::network;
 use super::{EdgeFile, EdgePeer, OwnSide};
 use crate::config::address_plan::all_mappings;
 use crate::config::tenant::{DEFAULT_TENANT, Roster, Tenant, TenantError};
 use core::net::IpAddr;
 use nearstate_routing::edge::{
-    BfdPlan, CorePlan, Label, OwnRoute, PeerPlan, Plan, TableId, TablePlan, Transport, Vpn,
+    BfdPlan, CorePlan, Label, OwnRoute, PeerOptions, PeerPlan, Plan, TableId, TablePlan, Transport,
+    Vpn,
 };
-use nearstate_routing::{IpNet, PrefixRule};
+use nearstate_routing::{Family, IpNet, PrefixRule};
 use std::collections::BTreeMap;
 
 /// The routes that a customer's peer may send, unless the file says more.
@@ -27,7 +29,9 @@ pub fn plan_of(roster: &Roster, own: &OwnSide) -> Plan {
     plan.core = Some(core_of(edge));
     plan.tables.insert(TableId::OWN, own_table(edge, roster.tenants.values().map(|it| &**it), own));
     let customers = roster.tenants.values().filter(|it| it.file.is_customer());
-    plan.tables.extend(customers.map(|it| (TableId(it.record.id), table_of(edge, it))));
+    plan.tables.extend(
+        customers.map(|it| (TableId(it.record.id), table_without(edge, it, &own.dead_hops))),
+    );
     plan
 }
 
@@ -58,11 +62,14 @@ pub fn own_table<'a>(
     own: &OwnSide,
 ) -> TablePlan {
     let shared: Vec<_> = tenants.flat_map(Tenant::shared_claims).map(|it| network(&it)).collect();
-    let mut routes: BTreeMap<_, _> =
-        own.routes(true).into_iter().map(|it| (it.prefix, it)).collect();
+    let mut routes: BTreeMap<_, _> = own
+        .routes(true, own.dead_hops.get(&TableId::OWN.0))
+        .into_iter()
+        .map(|it| (it.prefix, it))
+        .collect();
     let mut own = own.clone();
     own.pools.extend(shared);
-    own.pools = IpNet::aggregate(&own.pools);
+    own.join_pools();
     routes.extend(own.pools.iter().map(|it| (*it, OwnRoute::new(*it, true))));
     let mut table = bare_table(DEFAULT_TENANT, &own);
     table.routes = routes.into_values().collect();
@@ -74,7 +81,16 @@ pub fn own_table<'a>(
 
 /// Returns the table of a customer.
 #[doc(hidden)]
-pub fn table_of(edge: &EdgeFile, Tenant { file, record, .. }: &Tenant) -> TablePlan {
+pub fn table_of(edge: &EdgeFile, tenant: &Tenant) -> TablePlan {
+    table_without(edge, tenant, &DeadHops::new())
+}
+
+/// Does the same without the static routes by these next hops.
+fn table_without(
+    edge: &EdgeFile,
+    Tenant { file, record, .. }: &Tenant,
+    dead: &DeadHops,
+) -> TablePlan {
     let of_rows = record.rows.iter().map(|row| row.address);
     let pools =
         of_rows.chain(all_mappings(&file.chain).filter_map(|it| match it.external.address {
@@ -84,7 +100,7 @@ pub fn table_of(edge: &EdgeFile, Tenant { file, record, .. }: &Tenant) -> TableP
     let own = OwnSide::of_tenant(file, pools.map(|it| IpNet::V4(it.into())).collect());
     let mut table = bare_table(&file.name, &own);
     // Towards a VPN the prefix list hides networks, since it also holds for learned routes.
-    table.routes = own.routes(!file.has_vpn());
+    table.routes = own.routes(!file.has_vpn(), dead.get(&record.id));
     table.vpn = file.vpn.as_ref().zip(record.labels).map(|(config, labels)| {
         let mut vpn = Vpn::new(config.distinguisher, labels);
         vpn.import.extend(config.imports());
@@ -123,11 +139,15 @@ fn visible(own: &OwnSide) -> Vec<PrefixRule> {
 fn peer_plan(peer: &EdgePeer, local: IpAddr, edge: &EdgeFile, own: &OwnSide) -> PeerPlan {
     // An external peer exchanges nothing without a policy (RFC 8212).
     let usual = || Vec::from_iter((peer.asn == edge.asn).then_some(PrefixRule::ALL));
-    let rules = |line: &Offered| match line {
-        Offered::Pools => own.pools.iter().map(rule).collect(),
-        Offered::Services => own.services.iter().map(rule).collect(),
-        Offered::Default => vec![rule("default")],
-        Offered::Rule(rule) => vec![rule.clone()],
+    let foreign = own.foreign_to(peer.address);
+    let rules = |Offered { subject, rule }: &Offered| {
+        let prefixes = match subject {
+            Subject::Pools => &own.pools,
+            Subject::Services => &own.services,
+            Subject::Default | Subject::Table => return vec![rule.clone()],
+        };
+        let own = prefixes.iter().filter(|it| !foreign.iter().any(|other| other.contains(*it)));
+        own.map(|it| rule.for_prefix(*it)).collect()
     };
     let mut plan = PeerPlan::new(peer.address, peer.asn, local);
     plan.families = peer.families();
@@ -140,13 +160,26 @@ fn peer_plan(peer: &EdgePeer, local: IpAddr, edge: &EdgeFile, own: &OwnSide) -> 
     plan.accept = peer.accept.clone().unwrap_or_else(usual);
     plan.announce =
         peer.announce.as_ref().map_or_else(usual, |it| it.iter().flat_map(rules).collect());
-    plan.announces_default = peer.announce.iter().flatten().any(|it| *it == Offered::Default);
+    plan.announces_default =
+        peer.announce.iter().flatten().any(|it| it.subject == Subject::Default);
     plan.overrides_as = peer.as_override;
     plan.communities.clone_from(&peer.communities);
     plan.prepend = peer.prepend;
     plan.med = peer.med;
     plan.local_preference = peer.local_preference;
     plan.prefixes_max = peer.prefixes_max.unwrap_or(plan.prefixes_max);
+    plan.options = PeerOptions {
+        allowas_in: peer.allowas_in.unwrap_or(0),
+        local_as: peer.local_as,
+        link: own.link_of(peer.address),
+        returning: own.returning_to(peer.address),
+        foreign,
+        beyond_link: own.beyond_link(peer.address, peer.asn == edge.asn),
+    };
+    // Labelled routes use transports, and each change would make the peer send all routes again.
+    if !plan.families.iter().any(|it| matches!(it, Family::Ipv4 | Family::Ipv6)) {
+        plan.options.beyond_link.clear();
+    }
     plan
 }
 

@@ -19,6 +19,10 @@ pub(super) fn network(prefix: &Prefix) -> IpNet {
     IpNet::new_assert(prefix.address(), prefix.length())
 }
 
+/// By the id of the tenant: the next hops that answer no node.
+#[doc(hidden)]
+pub type DeadHops = BTreeMap<u16, BTreeSet<IpAddr>>;
+
 /// The router and the chain of one table. The default has neither.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OwnSide {
@@ -26,12 +30,16 @@ pub struct OwnSide {
     /// The external addresses of the NATs, as few prefixes.
     pub(super) pools: Vec<IpNet>,
     pub(super) services: Vec<IpNet>,
+    #[doc(hidden)]
+    pub dead_hops: DeadHops,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Attached {
     config: RouterSide,
     is_outside: bool,
+    /// The addresses that only this attachment carries.
+    uplink: Vec<IpNet>,
 }
 
 impl OwnSide {
@@ -44,7 +52,17 @@ impl OwnSide {
 
     #[doc(hidden)]
     pub fn attach(&mut self, config: &RouterSide, is_outside: bool) {
-        self.attachments.push(Attached { config: config.clone(), is_outside });
+        self.attachments.push(Attached { config: config.clone(), is_outside, uplink: Vec::new() });
+    }
+
+    /// Makes the last attachment the uplink of these addresses.
+    #[doc(hidden)]
+    pub fn set_uplink(&mut self, sources: &[Prefix]) {
+        self.attachments
+            .last_mut()
+            .into_iter()
+            .for_each(|it| it.uplink = sources.iter().map(network).collect());
+        self.join_pools();
     }
 
     pub(super) fn of_tenant(file: &TenantFile, pools: Vec<IpNet>) -> Self {
@@ -93,9 +111,67 @@ impl OwnSide {
         self.attachments.iter().any(|it| it.is_outside && it.config.is_on_link(neighbour))
     }
 
-    /// Whether a static route names a neighbour. Only then do nodes notice its silence.
-    pub(super) fn is_gateway(&self, neighbour: IpAddr) -> bool {
-        self.configs().flat_map(|it| &it.routes).any(|it| it.via == neighbour)
+    /// Returns the attachment that has a peer on its link, or the longest static route to it.
+    fn towards(&self, peer: IpAddr) -> Option<&Attached> {
+        let longest = |it: &Attached| {
+            let networks = it.config.addresses.iter().map(|own| &own.network);
+            let all = networks.chain(it.config.routes.iter().map(|route| &route.to)).map(network);
+            all.filter(|prefix| prefix.contains(&peer)).map(|prefix| prefix.prefix_len()).max()
+        };
+        self.attachments.iter().filter(|it| longest(it).is_some()).max_by_key(|it| longest(it))
+    }
+
+    /// Returns the networks of a peer's link, if it is on one.
+    pub(super) fn link_of(&self, peer: IpAddr) -> Vec<IpNet> {
+        let near = self.configs().filter(|it| it.is_on_link(peer));
+        near.flat_map(|it| &it.addresses).map(|own| network(&own.network)).collect()
+    }
+
+    /// Returns the networks in which a peer may name next hops off its link. A reflector on the
+    /// link needs static routes to them.
+    pub(super) fn beyond_link(&self, peer: IpAddr, is_internal: bool) -> Vec<IpNet> {
+        if self.address_towards(peer).is_none() {
+            return vec![IpNet::V4(Default::default()), IpNet::V6(Default::default())];
+        }
+        let routes = self.towards(peer).into_iter().flat_map(|it| &it.config.routes);
+        routes.filter(|it| is_internal && it.to.length() > 0).map(|it| network(&it.to)).collect()
+    }
+
+    /// Returns the static routes that would lead a peer's packets back: to itself, or from the
+    /// outside to the outside.
+    pub(super) fn returning_to(&self, peer: IpAddr) -> Vec<IpNet> {
+        let Some(Attached { config, is_outside, .. }) = self.towards(peer) else {
+            return Vec::new();
+        };
+        let back =
+            config.routes.iter().filter(|it| it.via == peer || *is_outside && !it.is_blackhole());
+        back.map(|it| network(&it.to)).collect()
+    }
+
+    /// Returns the addresses of the other uplinks, if a peer is on one.
+    pub(super) fn foreign_to(&self, peer: IpAddr) -> Vec<IpNet> {
+        let Some(own) = self.towards(peer).filter(|it| !it.uplink.is_empty()) else {
+            return Vec::new();
+        };
+        self.attachments
+            .iter()
+            .filter(|it| it.uplink != own.uplink)
+            .flat_map(|it| it.uplink.clone())
+            .collect()
+    }
+
+    /// Writes the pools as few prefixes, of which none has addresses of two uplinks.
+    pub(super) fn join_pools(&mut self) {
+        let of_uplinks: Vec<_> =
+            self.attachments.iter().flat_map(|it| IpNet::aggregate(&it.uplink)).collect();
+        let mut waiting = IpNet::aggregate(&core::mem::take(&mut self.pools));
+        while let Some(pool) = waiting.pop() {
+            match of_uplinks.iter().any(|it| pool.contains(it) && pool != *it) {
+                true => waiting.extend(pool.subnets(pool.prefix_len() + 1).into_iter().flatten()),
+                false => self.pools.push(pool),
+            }
+        }
+        self.pools.reverse();
     }
 
     /// Returns the shared address in the network of a neighbour.
@@ -121,12 +197,18 @@ impl OwnSide {
     }
 
     /// Returns the networks, static routes and external addresses. With `keeps_hidden` the
-    /// networks behind a NAT or a balancer are not exported.
-    pub(super) fn routes(&self, keeps_hidden: bool) -> Vec<OwnRoute> {
+    /// networks behind a NAT or a balancer are not exported. Routes by `dead` hops are left out.
+    pub(super) fn routes(
+        &self,
+        keeps_hidden: bool,
+        dead: Option<&BTreeSet<IpAddr>>,
+    ) -> Vec<OwnRoute> {
         let mut all = BTreeMap::new();
-        for Attached { config, is_outside } in &self.attachments {
+        for Attached { config, is_outside, .. } in &self.attachments {
             let networks = config.addresses.iter().map(|own| &own.network);
-            for prefix in networks.chain(config.routes.iter().map(|it| &it.to)).map(network) {
+            let live =
+                config.routes.iter().filter(|it| dead.is_none_or(|all| !all.contains(&it.via)));
+            for prefix in networks.chain(live.map(|it| &it.to)).map(network) {
                 *all.entry(prefix).or_default() |=
                     *is_outside || !(keeps_hidden && self.hides(prefix));
             }

@@ -81,7 +81,6 @@ fn an_error_in_the_file_of_the_edge_says_what_to_do() {
         ("restart-time-s = 120", "restart_time_s = '2h'", "at most 4095"),
         ("label = 300", "label = 7", "`transport.0.label` is reserved"),
         ("via = \"192.0.2.1\"", "via = '203.0.113.1'", "no neighbour in a network"),
-        ("label = 300", "[[transport]]\nto = '10.255.0.2/32'\nvia = '192.0.2.7'", "no node would"),
         ("via = \"192.0.2.1\"", "via = '10.0.0.5'", "of the nodes' outside"),
         ("10.255.0.2/32", "2001:db8::/32", "edges have IPv4 addresses"),
         ("\"10.255.0.9\"", "'fe80::1'", "no link-local addresses"),
@@ -167,6 +166,24 @@ fn a_plan_has_the_defaults_of_each_kind_of_peer() {
     assert_eq!(exported(red), "10.1.0.0/24, 10.1.9.0/24, 2001:db8:1::/64");
     assert_eq!(texts(&red.vpn.as_ref().unwrap().announce), "all");
     assert_eq!((red.peers[0].local, red.peers[0].prefixes_max), ([10, 1, 0, 1].into(), 10_000));
+}
+
+#[test]
+fn a_provider_gets_no_foreign_pool_no_route_back_and_none_with_a_dead_gateway() {
+    let mut own = OwnSide::new(vec!["198.19.0.0/27".parse().unwrap()], []);
+    for (network, pool) in [("192.0.2", "198.19.0.0/28"), ("192.0.3", "198.19.0.16/28")] {
+        let text = format!("addresses = ['{network}.2/24']\nroutes = ['default via {network}.1']");
+        own.attach(&toml::from_str::<RouterSide>(&text).unwrap(), true);
+        own.set_uplink(&[pool.parse().unwrap()]);
+    }
+    own.dead_hops.insert(7, [[10, 1, 0, 9].into()].into());
+    let upstream = "[[peer]]\naddress = '192.0.3.1'\nas = 1\nannounce = ['pools']";
+    let plan = plan_of(&roster(&format!("{EDGE_FILE}{upstream}"), &[record(7, CUSTOMER)]), &own);
+    let provider = &plan.tables[&TableId::OWN].peers[1];
+    assert_eq!(texts(&provider.announce), "198.19.0.16/28");
+    assert_eq!(texts(&provider.options.foreign), "198.19.0.0/28");
+    assert_eq!(texts(&provider.options.returning), "0.0.0.0/0");
+    assert_eq!(exported(&plan.tables[&TableId(7)]), "10.1.0.0/24, 2001:db8:1::/64");
 }
 
 #[test]

@@ -64,6 +64,14 @@ impl VpnConfig {
     }
 
     fn check(&self) -> Result<(), TenantError> {
+        require(
+            !self.announce.iter().flatten().any(PrefixRule::has_clauses),
+            "vpn.announce",
+            || {
+                "has only prefixes: write `community`, `path` and `set` in the rules of a peer"
+                    .into()
+            },
+        )?;
         let imports = self.imports().len();
         let exports = self.exports().len();
         require(imports + exports > 0, "vpn.targets", || {

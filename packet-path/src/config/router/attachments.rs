@@ -78,6 +78,8 @@ impl<'a> Named<'a> {
             let is_reserved = addresses.iter().any(|it| it.network.reserves(*own));
             let expected = if node_addresses[..at].iter().any(|it| it.is_ipv4() == own.is_ipv4()) {
                 "the only one of its IP version"
+            } else if self.config.point_to_point().any(|it| it == *own) {
+                continue;
             } else if addresses.iter().any(|shared| shared.address == *own) {
                 "none of `addresses`: all nodes share those, and each needs its own"
             } else if !is_in_network || is_reserved {
@@ -213,7 +215,7 @@ impl RouterConfig {
             if interface.is_empty() {
                 return missing("interface", "the name of an interface, `inside` or `outside`");
             }
-            if config.addresses.is_empty() {
+            if config.addresses.is_empty() && !self.has_link_local_peer(name) {
                 return missing("addresses", "the gateway's address, as in [\"10.0.1.1/24\"]");
             }
         }

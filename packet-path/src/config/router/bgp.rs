@@ -1,7 +1,7 @@
 //! The settings of a node's BGP and BFD sessions.
 
 use super::attachments::{GATEWAYS_MAX, Named, at_most};
-use super::{Route, RouterConfig};
+use super::{PeerPolicy, Route, RouterConfig, peer_as};
 use crate::config::node::{NodeConfigError, range};
 use crate::duration;
 use core::net::{IpAddr, Ipv4Addr};
@@ -76,15 +76,16 @@ const fn default_drain_ms() -> u64 {
     1000
 }
 
-/// A router on a link with which the node has a session.
+/// A router with which the node has a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 #[non_exhaustive]
 pub struct BgpPeer {
-    /// The router's address.
+    /// The router's address. Without one it is `fe80::`, and stands for the attachment's router.
+    #[serde(default = "unnumbered")]
     pub address: IpAddr,
-    /// The number of its autonomous system.
-    #[serde(rename = "as")]
+    /// The number of its autonomous system; 0 for any external one.
+    #[serde(rename = "as", with = "peer_as")]
     pub asn: u32,
     /// The attachment. The default is the one that has the address in its networks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -132,6 +133,28 @@ pub struct BgpPeer {
     /// order to forward. The default is whether it accepts routes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needed: Option<bool>,
+    /// The first rule that matches an announced route changes its attributes, or holds it back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub export: Vec<PrefixRule>,
+    /// How often the path of an accepted route may have the own AS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allowas_in: Option<u8>,
+    /// The AS that this external peer sees in the place of the cluster's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_as: Option<u32>,
+    /// Whether other routes lead to the router and to its next hops.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub multihop: bool,
+    /// The node's own end of such a session. The default is its address on the attachment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local: Option<IpAddr>,
+    /// Whether the router's routes stay during its graceful restart. By default they do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub graceful_restart: Option<bool>,
+}
+
+const fn unnumbered() -> IpAddr {
+    IpAddr::V6(core::net::Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0))
 }
 
 const fn default_hold_time_s() -> u16 {
@@ -144,6 +167,12 @@ fn is_link_local_v6(address: IpAddr) -> bool {
 }
 
 impl BgpPeer {
+    /// Whether only its attachment names the peer.
+    #[doc(hidden)]
+    pub fn is_unnumbered(&self) -> bool {
+        self.address == unnumbered()
+    }
+
     #[doc(hidden)]
     pub fn families(&self) -> Vec<Family> {
         self.families.clone().unwrap_or_else(|| match self.address {
@@ -159,13 +188,64 @@ impl BgpPeer {
     }
 
     fn wrong(&self, key: &'static str, found: &impl ToString, expected: &str) -> NodeConfigError {
-        range(key, &format!("{} for the peer {}", found.to_string(), self.address), expected)
+        let name = match &self.attachment {
+            Some(name) if self.is_unnumbered() => format!("on {name}"),
+            _ => self.address.to_string(),
+        };
+        range(key, &format!("{} for the peer {name}", found.to_string()), expected)
+    }
+
+    fn check_policy(&self, own_as: u32) -> Result<(), NodeConfigError> {
+        if let Some(rule) = self.export.iter().find(|it| it.has_conditions()) {
+            let expected = "without `community` or `path` before `set`: own routes have neither";
+            return Err(self.wrong("export", &format!("\"{rule}\""), expected));
+        }
+        let policy = PeerPolicy {
+            own_as,
+            peer_as: self.asn,
+            local_as: self.local_as,
+            allowas_in: self.allowas_in.unwrap_or(0),
+            accept: &self.accept,
+            export_key: "export",
+            export: &self.export,
+        };
+        policy.check().map_err(|it| self.wrong(it.key, &it.found, &it.expected))
+    }
+
+    /// Checks the keys that say how the node reaches the peer.
+    fn check_way(
+        &self,
+        router: &RouterConfig,
+        attachment: Named<'_>,
+    ) -> Result<(), NodeConfigError> {
+        if self.multihop && (self.bfd || self.check_ttl || is_link_local_v6(self.address)) {
+            let expected = "left out with `bfd`, `check-ttl` or a link-local address";
+            return Err(self.wrong("multihop", &true, expected));
+        }
+        if self.is_unnumbered() && attachment.config.serves_hosts() {
+            let expected = "given on an attachment with `advertisements` for hosts";
+            return Err(self.wrong("address", &"missing", expected));
+        }
+        let Some(local) = self.local else {
+            return router.check_source(attachment, self.address, "the BGP peer");
+        };
+        let is_taken = |it: Named<'_>| {
+            it.config.is_on_link(local) && !router.node_addresses_of(it).contains(&local)
+        };
+        if !self.multihop
+            || local.is_ipv4() != self.address.is_ipv4()
+            || local == self.address
+            || local.is_unspecified()
+            || router.named().any(is_taken)
+        {
+            let expected =
+                "a loopback address of this node in the peer's IP version, with `multihop`";
+            return Err(self.wrong("local", &local, expected));
+        }
+        Ok(())
     }
 
     fn check(&self, attachment: Named<'_>) -> Result<(), NodeConfigError> {
-        check_asn(self.asn)
-            .map_err(|expected| self.wrong("router.bgp.peer.as", &self.asn, expected))?;
-        check_source(attachment, self.address, "the BGP peer")?;
         let config = attachment.config;
         let own = config.addresses.iter().map(|own| own.address);
         if own.chain(config.node_addresses.iter().copied()).any(|own| own == self.address) {
@@ -204,16 +284,6 @@ pub(crate) fn check_asn(asn: u32) -> Result<(), &'static str> {
     }
 }
 
-/// Checks that the node has an address of its own for a session with a neighbour.
-fn check_source(attachment: Named<'_>, other: IpAddr, what: &str) -> Result<(), NodeConfigError> {
-    if is_link_local_v6(other) || attachment.config.node_address_like(other).is_some() {
-        return Ok(());
-    }
-    let version = if other.is_ipv4() { "IPv4" } else { "IPv6" };
-    let expected = format!("an address that only this node has, for {what} {other}");
-    Err(attachment.wrong("node-addresses", &format!("without {version}"), &expected))
-}
-
 impl RouterConfig {
     #[doc(hidden)]
     pub fn peers(&self) -> &[BgpPeer] {
@@ -224,11 +294,75 @@ impl RouterConfig {
     #[doc(hidden)]
     pub fn attachment_of(&self, peer: &BgpPeer) -> Option<Named<'_>> {
         let address = peer.address.into();
-        self.named().find(|it| match &peer.attachment {
-            Some(name) => it.name == name && it.config.is_on_link(peer.address),
+        let near = self.named().find(|it| match &peer.attachment {
+            Some(name) => it.name == name && (peer.multihop || it.config.is_on_link(peer.address)),
             None if is_link_local_v6(peer.address) => false,
             None => it.config.addresses.iter().any(|own| own.network.holds(&address)),
-        })
+        });
+        let routes =
+            self.named().flat_map(|it| it.config.routes.iter().map(move |route| (it, route.to)));
+        let leading =
+            routes.filter(|(_, to)| to.is_ipv4() == peer.address.is_ipv4() && to.holds(&address));
+        match near {
+            None if peer.multihop && peer.attachment.is_none() => {
+                leading.max_by_key(|(_, to)| to.length()).map(|(it, _)| it)
+            }
+            near => near,
+        }
+    }
+
+    /// Whether an attachment has a peer with a link-local IPv6 address, or with none.
+    pub(crate) fn has_link_local_peer(&self, attachment: &str) -> bool {
+        self.peers()
+            .iter()
+            .any(|it| is_link_local_v6(it.address) && it.attachment.as_deref() == Some(attachment))
+    }
+
+    /// Whether the router advertisements of an attachment are for a link-local BGP peer. Beside a
+    /// peer with an address, hosts inside may need them for the shared default router.
+    pub(crate) fn advertises_to_peer(&self, on: Named<'_>) -> bool {
+        let is_router = on.zone != "outside"
+            && on.config.advertisements.as_ref().is_some_and(|it| it.lifetime_s > 0);
+        let mut peers = self.peers().iter().filter(|it| it.attachment.as_deref() == Some(on.name));
+        peers.any(|it| it.is_unnumbered() || is_link_local_v6(it.address) && !is_router)
+    }
+
+    /// Returns the addresses that only this node has on an attachment. A point-to-point link has
+    /// no room for a second address, so a session makes the first one the node's.
+    #[doc(hidden)]
+    pub fn node_addresses_of(&self, attachment: Named<'_>) -> Vec<IpAddr> {
+        let Named { name, config, .. } = attachment;
+        let mut all = config.node_addresses.clone();
+        for own in config.point_to_point() {
+            let is_alike =
+                |other: &IpAddr| other.is_ipv4() == own.is_ipv4() && !is_link_local_v6(*other);
+            let is_here = |it: &&BgpPeer| {
+                it.local.is_none_or(|it| it == own)
+                    && self.attachment_of(it).is_some_and(|it| it.name == name)
+            };
+            let peers = self.peers().iter().filter(is_here).map(|it| &it.address);
+            let watched = config.routes.iter().filter(|it| it.has_bfd).map(|it| &it.via);
+            if !all.iter().any(is_alike) && peers.chain(watched).any(is_alike) {
+                all.push(own);
+            }
+        }
+        all
+    }
+
+    /// Checks that the node has an address of its own for a session with a neighbour.
+    fn check_source(
+        &self,
+        attachment: Named<'_>,
+        other: IpAddr,
+        what: &str,
+    ) -> Result<(), NodeConfigError> {
+        let own = self.node_addresses_of(attachment);
+        if is_link_local_v6(other) || own.iter().any(|it| it.is_ipv4() == other.is_ipv4()) {
+            return Ok(());
+        }
+        let version = if other.is_ipv4() { "IPv4" } else { "IPv6" };
+        let expected = format!("an address that only this node has, for {what} {other}");
+        Err(attachment.wrong("node-addresses", &format!("without {version}"), &expected))
     }
 
     /// Checks BGP, BFD and the number of gateways.
@@ -236,6 +370,9 @@ impl RouterConfig {
         let BfdConfig { interval_ms, multiplier } = self.bfd;
         if !(10..=60_000).contains(&interval_ms) {
             return Err(range("router.bfd.interval-ms", &interval_ms, "from 10 to 60000"));
+        }
+        if !(10..=1000).contains(&self.poll_ms()) {
+            return Err(range("router.poll-ms", &self.poll_ms(), "from 10 to 1000"));
         }
         if multiplier == 0 {
             return Err(range("router.bfd.multiplier", &multiplier, "from 1 to 255"));
@@ -245,7 +382,7 @@ impl RouterConfig {
             for Route { via, has_bfd, .. } in &attachment.config.routes {
                 gateways.insert((attachment.name, *via));
                 if *has_bfd {
-                    check_source(attachment, *via, "BFD with")?;
+                    self.check_source(attachment, *via, "BFD with")?;
                 }
             }
         }
@@ -268,14 +405,18 @@ impl RouterConfig {
         let mut seen = BTreeSet::new();
         for peer in &bgp.peers {
             let Some(attachment) = self.attachment_of(peer) else {
-                let expected = "in a network of an attachment, because peers are on the link. A \
-                                link-local address needs `attachment`, as in \"outside\"";
-                return Err(range("router.bgp.peer.address", &peer.address, expected));
+                let expected = "in a network of an attachment, or behind a route with `multihop`. \
+                                A link-local or missing one needs `attachment`, as in \"outside\"";
+                let found =
+                    if peer.is_unnumbered() { "missing".into() } else { peer.address.to_string() };
+                return Err(range("router.bgp.peer.address", &found, expected));
             };
             if !seen.insert((attachment.name, peer.address)) {
                 let expected = "an address that no other peer has: keep one of the two";
                 return Err(range("router.bgp.peer.address", &peer.address, expected));
             }
+            peer.check_policy(bgp.asn)?;
+            peer.check_way(self, attachment)?;
             peer.check(attachment)?;
         }
         Ok(seen)

@@ -38,7 +38,7 @@ fn each_wrong_attachment_or_session_names_its_key_and_the_remedy() {
         ("node-addresses = ['192.0.2.2']".to_owned(), "all nodes share those"),
         ("node-addresses = ['192.0.3.2']".to_owned(), "in a network of `addresses`"),
         ("routes = ['default via 192.0.2.1 bfd']".to_owned(), "for BFD with 192.0.2.1"),
-        ("routes = ['default via 192.0.2.1 bdf']".to_owned(), "neither `onlink` nor `bfd`"),
+        ("routes = ['default via 192.0.2.1 bdf']".to_owned(), "none of `onlink`, `bfd`, `weight`"),
         ("advertisements.search = ['a..b']".to_owned(), "as example.com"),
         ("advertisements.nat64-prefix = '64:ff9b::/95'".to_owned(), "or 96 bits"),
         (format!("{PEER}address = '192.0.2.1'"), "for the BGP peer 192.0.2.1"),

@@ -8,12 +8,16 @@ mod attachments;
 mod bgp;
 #[cfg(test)]
 mod error_tests;
+mod peer_policy;
+mod route;
 
 pub use advertisements::Advertisements;
 pub use attachments::{ATTACHMENTS_MAX, GATEWAYS_MAX};
 pub(crate) use attachments::{LinkName, Named, PortNames, is_name};
 pub use bgp::{BfdConfig, BgpConfig, BgpPeer};
 pub(crate) use bgp::{PREPEND_MAX, check_asn};
+pub(crate) use peer_policy::{PeerPolicy, peer_as};
+pub use route::Route;
 
 use crate::frame::FRAME_BYTES;
 pub use crate::frame::side_name;
@@ -34,6 +38,8 @@ pub const ADDRESSES_MAX: usize = 16;
 pub const ROUTES_MAX: usize = 64;
 /// The largest number of static neighbours on a side.
 pub(crate) const STATIC_NEIGHBOURS_MAX: usize = 1024;
+/// With this interval a backup takes over within 130 ms.
+const POLL_MS: u64 = 20;
 /// The smallest MTU. IPv6 requires links with at least this one (RFC 8200 section 5).
 pub const MTU_MIN: usize = 1280;
 const _: () = assert!(MTU_MAX < FRAME_BYTES && MTU_MIN < MTU_MAX);
@@ -50,6 +56,13 @@ pub struct RouterConfig {
     /// Whether the router lowers the segment size of new TCP connections to fit the smaller link.
     #[serde(default = "yes", skip_serializing_if = "is_yes")]
     pub clamp_mss: bool,
+    /// The interval at which a backup polls the active node of a switch. The default is 20 ms.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "crate::duration::optional_milliseconds"
+    )]
+    pub poll_ms: Option<u64>,
     /// Further interfaces and VLANs, each with a name and a zone.
     #[serde(default, rename = "attachment", skip_serializing_if = "Vec::is_empty")]
     pub attachments: Vec<RouterSide>,
@@ -108,6 +121,9 @@ pub struct RouterSide {
     /// The addresses that only this node has, for BGP and BFD: at most one of each IP version.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub node_addresses: Vec<IpAddr>,
+    /// The sources of ICMP errors, if other networks would drop those from `addresses`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub icmp_sources: Vec<IpAddr>,
     /// The IPv6 router advertisements for the hosts on the link.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advertisements: Option<Advertisements>,
@@ -132,20 +148,6 @@ pub struct InterfaceAddress {
     pub address: IpAddr,
     /// The network.
     pub network: Prefix,
-}
-
-/// A route to a network.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct Route {
-    /// The destination network.
-    pub to: Prefix,
-    /// The address of the next router.
-    pub via: IpAddr,
-    /// Whether the next router is on the link although it is in none of the link's networks.
-    pub is_onlink: bool,
-    /// Whether a BFD session watches the next router.
-    pub has_bfd: bool,
 }
 
 /// Reasons why the router's configuration is invalid.
@@ -239,7 +241,11 @@ impl RouterConfig {
     /// Whether the router has no outside.
     #[doc(hidden)]
     pub fn has_one_side(&self) -> bool {
-        self.outside.is_absent()
+        self.outside.is_absent() && !self.has_link_local_peer("outside")
+    }
+
+    pub(crate) fn poll_ms(&self) -> u64 {
+        self.poll_ms.unwrap_or(POLL_MS)
     }
 
     /// Checks the configuration.
@@ -247,11 +253,16 @@ impl RouterConfig {
     /// # Errors
     /// Returns the first error in it.
     pub fn check(&self) -> Result<(), RouterConfigError> {
-        self.inside.check("inside")?;
-        if !self.has_one_side() {
-            self.outside.check("outside")?;
+        let tables = ["inside", "outside"].into_iter().chain(core::iter::repeat("attachment"));
+        for (table, it) in tables.zip(self.named()) {
+            let may_lack =
+                || self.has_link_local_peer(it.name) || table == "outside" && self.has_one_side();
+            if it.config.addresses.is_empty() && !may_lack() {
+                return Err(RouterConfigError::NoAddress(table));
+            }
+            it.config.check(table)?;
         }
-        self.attachments.iter().try_for_each(|further| further.check("attachment"))
+        Ok(())
     }
 }
 
@@ -277,17 +288,37 @@ fn link_name(cluster: &str, side: Side) -> String {
 }
 
 impl RouterSide {
+    /// Names a setting that release 0.3.0 cannot read in the file of a tenant.
+    pub(crate) fn needs_level_3(&self) -> Option<&'static str> {
+        let is_new = |it: &Route| it.weight > 0 || it.is_blackhole() && !it.is_onlink;
+        let of_routes = self.routes.iter().any(is_new).then_some("`weight` or `blackhole`");
+        of_routes.or(self.icmp_sources.first().map(|_| "`icmp-sources`"))
+    }
+
+    /// Whether its router advertisements configure hosts.
+    pub(crate) fn serves_hosts(&self) -> bool {
+        self.advertisements.as_ref().is_some_and(|it| {
+            it.managed || it.other || !it.dns.is_empty() || !it.prefixes_on(self).is_empty()
+        })
+    }
+
+    /// Returns the addresses in networks that have room for only one node beside its router.
+    fn point_to_point(&self) -> impl Iterator<Item = IpAddr> {
+        let is_small = |it: &&InterfaceAddress| {
+            matches!(it.network.span().end() - it.network.span().start(), 1 | 3)
+        };
+        self.addresses.iter().filter(is_small).map(|it| it.address)
+    }
+
     fn is_absent(&self) -> bool {
         *self == Self::default()
     }
 
     fn check(&self, side: &'static str) -> Result<(), RouterConfigError> {
-        if self.addresses.is_empty() {
-            return Err(RouterConfigError::NoAddress(side));
-        }
         for (key, found, most) in [
             ("addresses", self.addresses.len(), ADDRESSES_MAX),
             ("routes", self.routes.len(), ROUTES_MAX),
+            ("icmp-sources", self.icmp_sources.len(), 2),
             ("neighbours", self.neighbours.len(), STATIC_NEIGHBOURS_MAX),
         ] {
             if found > most {
@@ -307,7 +338,11 @@ impl RouterSide {
         if let Some(again) = self.neighbours.iter().find(|one| !seen.insert(one.address)) {
             return Err(RouterConfigError::NeighbourTwice { side, address: again.address });
         }
-        match self.routes.iter().find(|route| !route.is_onlink && !self.is_on_link(route.via)) {
+        match self
+            .routes
+            .iter()
+            .find(|route| !route.is_onlink && !route.is_blackhole() && !self.is_on_link(route.via))
+        {
             Some(route) => Err(RouterConfigError::FarGateway { side, route: route.to_string() }),
             None => Ok(()),
         }
@@ -388,42 +423,6 @@ fn reserved_address(address: IpAddr, length: u8) -> Option<&'static str> {
 impl fmt::Display for InterfaceAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.address, self.network.length())
-    }
-}
-
-impl FromStr for Route {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let example = "write 10.1.0.0/16 via 10.0.0.2, or default via 10.0.0.2";
-        let (to, via) = text.split_once(" via ").ok_or(example)?;
-        let mut words: Vec<&str> = via.split_whitespace().collect();
-        let flags = words.split_off(words.len().min(1));
-        if let Some(word) = flags.iter().find(|word| !["onlink", "bfd"].contains(word)) {
-            return Err(format!("'{word}' is neither `onlink` nor `bfd`; {example}"));
-        }
-        let via = words.concat();
-        let via: IpAddr =
-            via.parse().map_err(|_| format!("'{via}' is not an IP address; {example}"))?;
-        let to = match to.trim() {
-            "default" => Prefix::around(via, 0).map_err(|error| error.to_string())?,
-            prefix => prefix.parse::<Prefix>()?,
-        };
-        if to.is_ipv4() != via.is_ipv4() {
-            return Err(format!("{to} and {via} have different IP versions"));
-        }
-        Ok(Self { to, via, is_onlink: flags.contains(&"onlink"), has_bfd: flags.contains(&"bfd") })
-    }
-}
-
-impl fmt::Display for Route {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.to.length() {
-            0 => write!(f, "default via {}", self.via)?,
-            _ => write!(f, "{} via {}", self.to, self.via)?,
-        }
-        f.write_str(if self.is_onlink { " onlink" } else { "" })?;
-        f.write_str(if self.has_bfd { " bfd" } else { "" })
     }
 }
 

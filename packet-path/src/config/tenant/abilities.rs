@@ -117,7 +117,11 @@ impl TenantFile {
     pub fn ability_of_level_3(&self) -> Option<&'static str> {
         let has_checks = self.chain.services().iter().any(|it| it.check.is_some());
         let of_router = self.router.one_interface.then_some("`one-interface`");
-        has_checks.then_some("a health check of a tenant").or(of_router)
+        has_checks
+            .then_some("a health check of a tenant")
+            .or(of_router)
+            .or_else(|| self.router().named().find_map(|it| it.config.needs_level_3()))
+            .or(self.peers.iter().find_map(|it| it.needs_level_3()))
     }
 }
 

@@ -233,7 +233,15 @@ impl TenantFile {
         let addresses = "169.254.0.1/32".parse().into_iter().filter(|_| !one_interface).collect();
         let outside = outside.unwrap_or(RouterSide { addresses, ..RouterSide::default() });
         let (bgp, bfd) = Default::default();
-        RouterConfig { inside, outside, clamp_mss: clamp_mss != Some(false), attachments, bgp, bfd }
+        RouterConfig {
+            inside,
+            outside,
+            clamp_mss: clamp_mss != Some(false),
+            poll_ms: None,
+            attachments,
+            bgp,
+            bfd,
+        }
     }
 
     /// Whether the tenant has neither an outside attachment nor a VPN, and uses the nodes' outside.

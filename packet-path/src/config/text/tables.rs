@@ -65,7 +65,7 @@ pub const NODE_TABLES: &[Table] = &[
     ("api", &["listen", "tls", "certificate-file", "key-file", "names"]),
     ("nat-records", &["directory", "retention-days", "collector"]),
     ("nat-records.collector", &["format", "address", "transport"]),
-    ("router", &["inside", "outside", "clamp-mss", "attachment", "bgp", "bfd"]),
+    ("router", &["inside", "outside", "clamp-mss", "poll-ms", "attachment", "bgp", "bfd"]),
     ("router.inside", ATTACHMENT_KEYS),
     ("router.outside", ATTACHMENT_KEYS),
     ("router.attachment", ATTACHMENT_KEYS),
@@ -93,6 +93,12 @@ pub const NODE_TABLES: &[Table] = &[
             "local-preference",
             "accept",
             "prefixes-max",
+            "export",
+            "allowas-in",
+            "local-as",
+            "multihop",
+            "local",
+            "graceful-restart",
             "needed",
         ],
     ),
@@ -114,6 +120,7 @@ const ATTACHMENT_KEYS: &[&str] = &[
     "node-mac",
     "neighbours",
     "node-addresses",
+    "icmp-sources",
     "advertisements",
 ];
 const ADVERTISEMENT_KEYS: &[&str] =
@@ -174,7 +181,7 @@ pub const CHAIN_TABLES: &[Table] = &[
     ),
     ("chain.dns", &["servers", "interval_s", "hold_s"]),
     ("chain.zone", &["name", "side", "networks", "nat"]),
-    ("chain.uplink", &["attachment", "addresses"]),
+    ("chain.uplink", &["attachment", "addresses", "weight", "backup", "probes", "end_after_s"]),
     ("chain.nat.static", &["external", "inside", "protocol"]),
     (
         "chain.nat64",

@@ -3,7 +3,7 @@
 use super::unused::{is_martian, named_hosts};
 use crate::config::address_plan::{NATS, addresses_of, section};
 use crate::config::chain::{ChainConfig, ZoneSide};
-use crate::config::router::{Route, RouterConfig, RouterSide, side_name};
+use crate::config::router::{PeerPolicy, Route, RouterConfig, RouterSide, side_name};
 use crate::nf::topology::OUTSIDE;
 use crate::packet::prefix::Prefix;
 use core::net::IpAddr;
@@ -48,6 +48,9 @@ pub(super) fn of(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
             ));
         }
     }
+    let own_as = router.bgp.as_ref().map(|bgp| bgp.asn);
+    let unsent = router.peers().iter().filter(|it| it.prepend > 0 && Some(it.asn) == own_as);
+    all.extend(unsent.map(|it| PeerPolicy::unsent_prepend(it.address)));
     all.extend(missing_routes(router, chain));
     all.extend(unknown_names(router, chain));
     let sources: BTreeSet<_> = chain.services().iter().flat_map(|it| &it.source_nat).collect();
@@ -93,7 +96,9 @@ fn why_unused(
 ) -> Option<String> {
     let mut rivals = earlier.iter().filter(|other| other.to == route.to);
     let is_static = |other: &&Route| side.neighbours.iter().any(|one| one.address == other.via);
-    let reason = if is_own(router, route.via) {
+    let reason = if route.is_blackhole() && !route.is_onlink {
+        return None;
+    } else if is_own(router, route.via) {
         "its gateway is the router itself"
     } else if route.via.is_unspecified() || route.via.is_multicast() || route.via.is_loopback() {
         "no neighbour can have the address of its gateway"
@@ -108,7 +113,8 @@ fn why_unused(
     } else if rivals.clone().any(|other| other.via == route.via) {
         "it is listed twice"
     } else {
-        let Route { via, .. } = rivals.find(is_static)?;
+        let Route { via, .. } =
+            rivals.find(|it| is_static(it) && it.weight.min(route.weight) == 0)?;
         return Some(format!(
             "{via} comes first, and a static neighbour always counts as answering"
         ));

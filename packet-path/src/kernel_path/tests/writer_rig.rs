@@ -28,7 +28,13 @@ pub(super) fn datagram(number: u32) -> Packet {
 pub(super) fn hop(number: u32) -> Hop {
     let [a, b, c, d] = number.to_be_bytes();
     let neighbour = Neighbour::of_node(Station::new(Side::Outside, Address::v4([a, b, c, d])));
-    Hop { neighbour, mac: MacAddress([2, 0, a, b, c, d]), wire: Side::Outside.into(), mtu: 1500 }
+    Hop {
+        neighbour,
+        mac: MacAddress([2, 0, a, b, c, d]),
+        wire: Side::Outside.into(),
+        mtu: 1500,
+        is_from_node: false,
+    }
 }
 
 /// A writer with the decision that it gives to each flow.

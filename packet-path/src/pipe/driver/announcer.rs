@@ -38,6 +38,12 @@ impl Announcer {
         Self { bell, ..self.clone() }
     }
 
+    /// Wakes all packet threads.
+    #[doc(hidden)]
+    pub fn ring_all(&self) {
+        self.bells.iter().for_each(|bell| bell.ring());
+    }
+
     /// Requests an announcement. Pending requests are merged.
     pub fn announce(&self) {
         self.is_requested.store(true, Ordering::Release);
@@ -74,7 +80,7 @@ impl Announcer {
         match (self.is_standby.swap(is_standby, Ordering::Relaxed), is_standby) {
             (true, false) => self.announce(),
             // A thread sleeps while the kernel forwards its flows.
-            (false, true) => self.bells.iter().for_each(|bell| bell.ring()),
+            (false, true) => self.ring_all(),
             _ => {}
         }
     }

@@ -26,7 +26,7 @@ pub(super) const TYPE_PROBE: u16 = 0x88b5;
 /// Shortest interval between the probes of an address.
 const PROBE_MS: u64 = 90;
 /// The shortest Ethernet frame.
-const FRAME_BYTES_MIN: usize = 60;
+pub(super) const FRAME_BYTES_MIN: usize = 60;
 /// A question is as long as the link allows, and its text ends with the sender's MTU.
 const QUESTION: &[u8] = b"nearstate detour?";
 const ANSWER: &[u8] = b"nearstate detour!";

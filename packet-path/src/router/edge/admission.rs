@@ -194,7 +194,7 @@ impl Vrf {
     ) -> Option<Result<Admitted, Refusal>> {
         let error = match packet::parse(frame.as_slice()) {
             Ok(parsed) if parsed.transport == (Transport::Echo { request: true }) => {
-                messages::answer_echo(frame, &parsed, self.interface(Side::Inside).shared_mac);
+                messages::answer_echo(frame, &parsed, self.interface(Side::Inside).source_mac);
                 frame.skip_chain();
                 return Some(Ok(Admitted::Answer));
             }

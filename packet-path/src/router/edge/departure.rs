@@ -16,6 +16,7 @@ use crate::packet::headers::{ipv4, ipv6};
 use crate::packet::mss;
 use crate::router::Vrf;
 use crate::router::errors::IcmpError;
+use crate::router::flow_hash::Leaving;
 use crate::router::interface::IPV4_MTU_MIN;
 use crate::router::neighbours::Station;
 use crate::router::vrf::leaving::{Left, length};
@@ -24,7 +25,7 @@ use crate::verdict::DropReason;
 use core::net::Ipv4Addr;
 use nearstate_placement::Side;
 use nearstate_routing::edge::{Label, Way};
-use nearstate_routing::fib::Found;
+use nearstate_routing::fib::{Found, Search};
 use nearstate_store::{Address, TenantId, Time};
 
 /// The labels and the next hop of a packet.
@@ -37,7 +38,8 @@ struct Path {
 impl Router {
     /// Returns the route of a customer's packet, unless only the customer's VRF decides.
     #[inline(always)]
-    pub(super) fn way_of(&self, customer: &Vrf, side: Side, to: &Address) -> Option<Found<Way>> {
+    pub(super) fn way_of(&self, customer: &Vrf, frame: &Frame, to: &Address) -> Option<Found<Way>> {
+        let side = frame.side;
         let may_go_far = side == Side::Outside && customer.is_outside(side, || *to);
         let is_usable = |way| match way {
             Way::Remote { edge, .. } => {
@@ -45,10 +47,17 @@ impl Router {
                 may_go_far && self.transport_to(edge).is_some_and(is_alive)
             }
             Way::Table(_) => may_go_far,
-            Way::Neighbour(_) => customer.live_station(way).is_some(),
-            Way::Own | Way::Core { .. } => true,
+            // The VRF itself resolves a next hop that is off its links.
+            Way::Neighbour(_) => {
+                customer.live_station(way).is_some() || customer.station_of(way).is_none()
+            }
+            Way::Own => !customer.has_dead_route(to),
+            Way::Core { .. } => true,
         };
-        let found = customer.table()?.look_up(to.ip(), is_usable)?;
+        let table = customer.table()?;
+        let search = Search { destination: to.ip(), length_min: 0, flow: &|| frame.flow_hash() };
+        let usable = table.search(search, |way| is_usable(way).then_some(way));
+        let found = usable.or_else(|| table.look_up(to.ip(), |_| false))?;
         let is_near = !customer.has_topology && matches!(found.via, Way::Neighbour(_));
         (may_go_far || is_near).then_some(found)
     }
@@ -66,7 +75,7 @@ impl Router {
         let Some(customer) = self.vrf_of(mark.tenant) else {
             return Err((frame, DropReason::NoRoute));
         };
-        let hop = match self.way_of(customer, frame.side, &to).map(|found| found.via) {
+        let hop = match self.way_of(customer, &frame, &to).map(|found| found.via) {
             Some(Way::Remote { edge, label }) => {
                 frame.set_mark(Mark { is_on_own_wire: false, ..mark });
                 return self.leave_for_edge(now, (frame, valid_until), edge, label, pool);
@@ -74,8 +83,7 @@ impl Router {
             Some(Way::Table(table)) => {
                 return self.pass_to_table(now, TenantId(table.0), frame, pool);
             }
-            Some(Way::Neighbour(via)) => customer.layout.routes.station_of(via.into()),
-            _ => None,
+            way => way.and_then(|way| customer.station_of(way)),
         };
         frame.set_mark(Mark { is_on_own_wire: true, ..mark });
         if mark.skips_chain {
@@ -230,7 +238,7 @@ impl Vrf {
         let Some(mac) = self.mac_of(now, hop, pool) else {
             return self.wait_for_neighbour(now, hop, frame, pool).map(|()| None);
         };
-        write_macs(&mut frame, self.interface(hop.attachment).shared_mac, mac);
+        write_macs(&mut frame, self.interface(hop.attachment).source_mac, mac);
         self.direct(&mut frame, hop.attachment);
         Ok(Some(frame))
     }

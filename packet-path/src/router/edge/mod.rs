@@ -27,8 +27,8 @@ use super::neighbours::Station;
 use super::{Router, destination};
 use crate::frame::Frame;
 use crate::router::Vrf;
-use crate::router::vrf::choice::{Choice, Origin, OutOfScope, Scope};
 use core::net::IpAddr;
+use nearstate_placement::Side;
 use nearstate_routing::Fib;
 use nearstate_routing::edge::{Forwarding, TableId, Way};
 use nearstate_store::Address;
@@ -80,6 +80,7 @@ impl Vrf {
     /// Keeps the link, unless this is the VRF of a tenant without a table.
     pub(super) fn link_to_edge(&mut self, link: Option<&EdgeLink>) {
         let before = (self.table().is_some(), self.loopback);
+        self.watched_changes = None;
         let table = self.table_id();
         let is_own = table == TableId::OWN;
         self.edge = link.filter(|it| is_own || it.forwarding.table(table).is_some()).cloned();
@@ -93,6 +94,10 @@ impl Vrf {
     #[inline(always)]
     const fn table_id(&self) -> TableId {
         TableId(self.tenant.0)
+    }
+
+    pub(super) fn transport_table(&self) -> Option<&Fib<Way>> {
+        Some(self.edge.as_ref()?.forwarding.transports())
     }
 
     /// Returns the routes that the edge has for this router.
@@ -124,28 +129,10 @@ impl Vrf {
     }
 
     #[inline(always)]
-    fn station_of(&self, way: Way) -> Option<Station> {
+    pub(super) fn station_of(&self, way: Way) -> Option<Station> {
         let Way::Neighbour(via) = way else { return None };
-        self.layout.routes.station_of(via.into())
-    }
-
-    /// Returns the route that a session of the cluster has learned from a neighbour. That may stand
-    /// behind a static route, for the time when its gateway is dead.
-    #[inline(never)]
-    pub(super) fn learned_by_edge(
-        &self,
-        scope: Scope,
-        to: IpAddr,
-    ) -> Result<Option<Choice>, OutOfScope> {
-        let is_admitted = |hop: &Station| self.admits(scope, hop.attachment);
-        let is_usable = |way| self.live_station(way).filter(is_admitted).is_some();
-        let Some(found) = self.table().and_then(|it| it.look_up(to, is_usable)) else {
-            return Ok(None);
-        };
-        match self.station_of(found.via).filter(is_admitted) {
-            Some(hop) => Ok(Some(Choice { hop, length: found.length, origin: Origin::Learned })),
-            None if found.length == 0 => Ok(None),
-            None => Err(OutOfScope),
-        }
+        let blackhole =
+            || Some(Station::new(Side::Inside, via.into())).filter(|it| it.is_blackhole());
+        self.layout.routes.station_of(via.into()).or_else(blackhole)
     }
 }

@@ -81,7 +81,7 @@ impl Router {
                 .route_of(frame)
                 .map(TracedWay::Near);
         }
-        let found = self.way_of(customer, frame.side, &to);
+        let found = self.way_of(customer, frame, &to);
         let prefix = found.and_then(|it| Prefix::around(to.ip(), it.length).ok());
         match found.map(|it| it.via).zip(prefix) {
             Some((Way::Remote { edge, label }, prefix)) => {

@@ -10,6 +10,7 @@ use crate::packet;
 use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
 use crate::packet::parsed::{Parsed, Transport};
 use crate::router::Vrf;
+use crate::router::detours::TYPE_PROBE;
 use crate::router::interface::Interface;
 use crate::router::neighbours::Station;
 use crate::router::tenants::ip_bytes;
@@ -112,7 +113,10 @@ impl Vrf {
     #[cold]
     pub(in crate::router) fn on_beyond_quota(&mut self, now: Time, frame: &mut Frame) -> Arrival {
         let has_sockets = self.treatment.sockets.is_some();
-        if (self.edge.is_some() || has_sockets) && is_neighbour_message(frame.as_slice()) {
+        let is_of_nodes = EthernetFrame::new_unchecked(&frame.bytes[..]).ether_type() == TYPE_PROBE;
+        if (self.edge.is_some() || has_sockets || is_of_nodes)
+            && is_neighbour_message(frame.as_slice())
+        {
             return match self.on_attached(now, frame).alone() {
                 Arrival::ForPipe => Arrival::Dropped(DropReason::QuotaReached),
                 arrival => arrival,
@@ -161,9 +165,9 @@ impl Vrf {
                 pool.give(frame);
                 return Some(Stranded);
             }
-            // The shared address turns a switch away from a dead speaker. A hidden node draws none.
+            // Below level 3 the shared address turns a switch away from a dead speaker.
             Ok(hop) if !self.presence.is_hidden() => {
-                self.send_own_packet(now, (frame, hop), |it| it.shared_mac, pool)
+                self.send_own_packet(now, (frame, hop), |it| it.source_mac, pool)
             }
             Ok(hop) => self.send_own_packet(now, (frame, hop), |it| it.node_mac, pool),
             Err(reason) => Err((frame, reason)),

@@ -3,14 +3,19 @@
 use crate::frame::{LINKS_MAX, LinkNumber};
 use crate::packet::headers::ethernet::MacAddress;
 use crate::port::LinkStatus;
+use crate::router::election::ElectionBoard;
+use crate::router::neighbours::Station;
 use core::sync::atomic::Ordering::Relaxed;
 use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize};
 use crossbeam::queue::ArrayQueue;
 use nearstate_routing::bfd;
-use nearstate_store::Address;
+use nearstate_store::{Address, TenantId};
+use std::sync::{Mutex, PoisonError};
 
 /// Faults of one kind that wait for the log. Further ones are only counted.
 const WAITING_FAULTS_MAX: usize = 16;
+/// Possible peers that wait for the speaker. Each repeats its advertisement.
+const WAITING_ROUTERS_MAX: usize = 256;
 
 /// The state of a BFD session, as routes and BGP need it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +116,13 @@ pub struct Conflict {
     pub by: MacAddress,
 }
 
+/// A next hop that does not answer address requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SilentHop {
+    pub tenant: TenantId,
+    pub station: Station,
+}
+
 #[derive(Debug, Default)]
 struct LinkCell {
     /// 0 until a port has told it.
@@ -124,6 +136,10 @@ pub struct Board {
     links: [LinkCell; LINKS_MAX],
     pub unknown_vlans: ArrayQueue<UnknownVlan>,
     pub conflicts: ArrayQueue<Conflict>,
+    pub election: ElectionBoard,
+    /// Routers that may be unnumbered BGP peers.
+    pub routers: ArrayQueue<Station>,
+    silent_hops: Mutex<Vec<SilentHop>>,
     conflict_count: AtomicU64,
     is_outdone: AtomicBool,
     invalid_bfd_packets: AtomicU64,
@@ -135,6 +151,9 @@ impl Default for Board {
             links: Default::default(),
             unknown_vlans: ArrayQueue::new(WAITING_FAULTS_MAX),
             conflicts: ArrayQueue::new(WAITING_FAULTS_MAX),
+            election: ElectionBoard::default(),
+            routers: ArrayQueue::new(WAITING_ROUTERS_MAX),
+            silent_hops: Mutex::default(),
             conflict_count: AtomicU64::new(0),
             is_outdone: AtomicBool::new(false),
             invalid_bfd_packets: AtomicU64::new(0),
@@ -154,6 +173,19 @@ impl Board {
         let cell = &self.links[usize::from(number.0)];
         cell.mtu.store(status.mtu.unwrap_or(0), Relaxed);
         cell.is_down.store(status.is_down, Relaxed);
+    }
+
+    /// Returns the silent next hops of all tenants, as they were at most a second ago.
+    pub fn silent_hops(&self) -> Vec<SilentHop> {
+        self.silent_hops.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Does nothing while another thread reads the list, so a packet thread never waits.
+    pub(in crate::router) fn set_silent_hops(&self, all: impl Iterator<Item = SilentHop>) {
+        if let Ok(mut known) = self.silent_hops.try_lock() {
+            known.clear();
+            known.extend(all);
+        }
     }
 
     /// Whether another member has an attachment that is down at this node, and lacks no other one.

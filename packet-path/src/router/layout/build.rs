@@ -1,7 +1,9 @@
 //! Builds a layout from a checked configuration, with the numbers of the layout before it.
 
-use super::{Attachment, Board, Gateway, Layout, Link, Own, UNTAGGED};
-use crate::config::router::{LinkName, Named, PortNames, RouterConfig, further_macs, node_mac};
+use super::{Attachment, Board, FarPeer, Gateway, Layout, Link, Own, UNTAGGED};
+use crate::config::router::{
+    BgpPeer, LinkName, Named, PortNames, RouterConfig, RouterSide, further_macs, node_mac,
+};
 use crate::frame::{AttachmentId, LinkNumber};
 use crate::nf::topology::{INSIDE, OUTSIDE};
 use crate::router::link_local;
@@ -46,6 +48,9 @@ impl Layout {
             own: Vec::new(),
             routes: Routes::default(),
             gateways: Vec::new(),
+            far_peers: Vec::new(),
+            poll_ms: config.poll_ms(),
+            node_number: [0; 6],
             learning: Vec::new(),
             bfd_timing: config.bfd.timing(),
             clamps_mss: config.clamp_mss,
@@ -60,6 +65,7 @@ impl Layout {
         let LayoutParts { config, before, exchange, .. } = parts;
         let mut layout = Self {
             exchange: exchange.cloned(),
+            node_number: node_mac(parts.cluster, Side::Inside, parts.node).0,
             port: parts.port.map(|it| [it.inside, it.outside].map(str::to_owned)),
             ..Self::empty(config, before.map(|before| before.board.clone()).unwrap_or_default())
         };
@@ -87,6 +93,7 @@ impl Layout {
     ) {
         let ordered = ids.iter().filter_map(|id| Some((*id, &self.attachment(*id)?.config)));
         self.routes = Routes::new(ordered);
+        self.far_peers = config.peers().iter().filter_map(|it| self.far_peer(it, config)).collect();
         self.own = self.own_addresses();
         self.own.iter().for_each(|own| self.routes.note_own(&own.address));
         self.add_gateways(config, before);
@@ -103,10 +110,15 @@ impl Layout {
             (None, None) => free_place(&mut self.attachments, before),
         };
         let id = AttachmentId(at as u16);
-        let Link { by_vlan, shared_mac, .. } =
+        let Link { by_vlan, shared_mac, node_mac, lead, .. } =
             self.links[usize::from(link.0)].as_mut().expect("`add_link` has added it");
         by_vlan.resize(by_vlan.len().max(usize::from(vlan) + 1), None);
         by_vlan[usize::from(vlan)] = Some(id);
+        lead.get_or_insert(id);
+        let for_peers = parts
+            .config
+            .advertises_to_peer(named)
+            .then(|| Advertisement::for_peers(named.config, *node_mac));
         let former = earlier.and_then(|earlier| earlier.advertisement.as_ref());
         self.attachments[at] = Some(Attachment {
             id,
@@ -114,8 +126,13 @@ impl Layout {
             zone: named.zone.to_owned(),
             link,
             vlan,
-            advertisement: Advertisement::new(named.config, *shared_mac, former),
-            config: named.config.clone(),
+            advertisement: for_peers
+                .flatten()
+                .or_else(|| Advertisement::new(named.config, *shared_mac, former)),
+            config: RouterSide {
+                node_addresses: parts.config.node_addresses_of(named),
+                ..named.config.clone()
+            },
         });
         id
     }
@@ -142,9 +159,16 @@ impl Layout {
             name,
             shared_mac: named.config.mac.unwrap_or(shared),
             node_mac: named.config.node_mac.unwrap_or(own),
+            lead: None,
             by_vlan: Vec::new(),
         });
         LinkNumber(at as u8)
+    }
+
+    fn far_peer(&self, peer: &BgpPeer, config: &RouterConfig) -> Option<FarPeer> {
+        let attachment = self.named(peer.multihop.then(|| config.attachment_of(peer))??.name)?;
+        let local = peer.local.or(attachment.config.node_address_like(peer.address))?.into();
+        Some(FarPeer { station: Station::new(attachment.id, peer.address.into()), local })
     }
 
     fn own_addresses(&self) -> Vec<Own> {
@@ -153,11 +177,14 @@ impl Layout {
             let Some(Link { shared_mac, node_mac, .. }) = self.link(attachment.link) else {
                 continue;
             };
-            let shared = attachment.config.addresses.iter().map(|own| own.address.into());
+            let shared = attachment.config.addresses.iter().map(|own| own.address);
+            let shared =
+                shared.filter(|it| !attachment.config.node_addresses.contains(it)).map(Into::into);
             let shared = shared.chain([link_local(*shared_mac)]);
             own.extend(shared.map(|address| Own { address, mac: *shared_mac, is_of_node: false }));
             let of_node = attachment.config.node_addresses.iter().map(|own| (*own).into());
-            let of_node = of_node.chain([link_local(*node_mac)]);
+            let far = self.far_peers.iter().filter(|it| it.station.attachment == attachment.id);
+            let of_node = of_node.chain(far.map(|it| it.local)).chain([link_local(*node_mac)]);
             own.extend(of_node.map(|address| Own { address, mac: *node_mac, is_of_node: true }));
         }
         own.sort_by_key(|own| own.address);
@@ -167,13 +194,8 @@ impl Layout {
 
     fn add_gateways(&mut self, config: &RouterConfig, before: Option<&Self>) {
         let mut all = BTreeMap::new();
-        let new = |attachment: &Attachment, station: Station| Gateway {
+        let new = |station: Station| Gateway {
             station,
-            is_fixed: attachment
-                .config
-                .neighbours
-                .iter()
-                .any(|it| it.address == station.address.ip()),
             has_rival: self.routes.has_rival(station),
             is_default: false,
             is_peer: false,
@@ -184,9 +206,9 @@ impl Layout {
                 .unwrap_or_default(),
         };
         for attachment in self.attachments() {
-            for route in &attachment.config.routes {
+            for route in attachment.config.routes.iter().filter(|it| !it.is_blackhole()) {
                 let station = Station::new(attachment.id, route.via.into());
-                let gateway = all.entry(station).or_insert_with(|| new(attachment, station));
+                let gateway = all.entry(station).or_insert_with(|| new(station));
                 gateway.is_default |= route.to.length() == 0;
                 gateway.has_bfd |= route.has_bfd;
             }
@@ -197,11 +219,14 @@ impl Layout {
             else {
                 continue;
             };
+            learning.extend((!peer.accept.is_empty()).then_some(attachment.id));
+            if peer.multihop || peer.is_unnumbered() {
+                continue;
+            }
             let station = Station::new(attachment.id, peer.address.into());
-            let gateway = all.entry(station).or_insert_with(|| new(attachment, station));
+            let gateway = all.entry(station).or_insert_with(|| new(station));
             gateway.is_peer = true;
             gateway.has_bfd |= peer.bfd;
-            learning.extend((!peer.accept.is_empty()).then_some(attachment.id));
         }
         (self.gateways, self.learning) = (all.into_values().collect(), learning);
     }

@@ -9,7 +9,7 @@ mod board;
 mod build;
 mod of_tenant;
 
-pub use board::{BfdStanding, Board, Conflict, GatewayStatus, UnknownVlan};
+pub use board::{BfdStanding, Board, Conflict, GatewayStatus, SilentHop, UnknownVlan};
 pub use build::LayoutParts;
 
 use super::neighbours::Station;
@@ -22,7 +22,7 @@ use crate::packet::headers::ethernet::MacAddress;
 use crate::packet::prefix::Prefix;
 use crate::router::vrf::advertising::Advertisement;
 use crate::router::vrf::gateways::NextHop;
-use nearstate_routing::bfd;
+use nearstate_routing::{Neighbour, bfd};
 use nearstate_store::Address;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -55,6 +55,8 @@ pub struct Link {
     pub name: Option<String>,
     pub(crate) shared_mac: MacAddress,
     pub node_mac: MacAddress,
+    /// Its first attachment, on which the nodes notice the failure of the active one.
+    pub lead: Option<AttachmentId>,
     /// The attachment of each VLAN, up to the highest.
     by_vlan: Vec<Option<AttachmentId>>,
 }
@@ -72,8 +74,7 @@ pub(super) struct Own {
 #[derive(Clone, Debug)]
 pub struct Gateway {
     pub station: Station,
-    /// Whether it has a static Ethernet address. The router then sends it no requests.
-    pub(super) is_fixed: bool,
+
     /// Whether another gateway has a static route to one of its prefixes.
     pub(super) has_rival: bool,
     /// Whether it has a static default route.
@@ -81,6 +82,22 @@ pub struct Gateway {
     pub is_peer: bool,
     pub has_bfd: bool,
     pub status: Arc<GatewayStatus>,
+}
+
+/// A BGP peer that routes lead to.
+#[derive(Clone, Copy, Debug)]
+pub struct FarPeer {
+    /// Its address, with an attachment of its side.
+    pub station: Station,
+    pub local: Address,
+}
+
+impl FarPeer {
+    /// Returns its name for the speaker.
+    pub fn neighbour(&self) -> Neighbour {
+        let near = Neighbour::from(self.station);
+        Neighbour { link: near.link.far(), ..near }
+    }
 }
 
 /// See the module documentation.
@@ -95,6 +112,11 @@ pub struct Layout {
     pub(super) routes: Routes,
     /// Sorted by station.
     pub gateways: Vec<Gateway>,
+    pub far_peers: Vec<FarPeer>,
+    /// The interval at which a backup polls the active node.
+    pub poll_ms: u64,
+    /// Decides between otherwise equal nodes in the election.
+    pub(super) node_number: [u8; 6],
     /// The attachments with a peer that the node accepts routes from.
     pub(super) learning: Vec<AttachmentId>,
     pub(super) bfd_timing: bfd::Timing,
@@ -200,6 +222,13 @@ impl Layout {
         self.gateways.get(at)
     }
 
+    /// Whether a neighbour has a static Ethernet address. The router then sends it no requests.
+    pub(super) fn is_fixed(&self, station: Station) -> bool {
+        let mut fixed =
+            self.attachment(station.attachment).into_iter().flat_map(|it| &it.config.neighbours);
+        fixed.any(|it| it.address == station.address.ip())
+    }
+
     /// Returns the destinations of the networks and the static routes.
     pub(crate) fn prefixes(&self) -> impl Iterator<Item = Prefix> {
         self.routes.all().map(|route| route.to)
@@ -207,7 +236,7 @@ impl Layout {
 
     /// Returns the gateways that get requests, as the first router has last reported them.
     pub fn next_hops(&self) -> impl Iterator<Item = NextHop> {
-        let asked = self.gateways.iter().filter(|gateway| !gateway.is_fixed);
+        let asked = self.gateways.iter().filter(|gateway| !self.is_fixed(gateway.station));
         asked.map(|it| NextHop { station: it.station, is_silent: it.status.is_silent() })
     }
 

@@ -26,6 +26,7 @@ impl Layout {
         let copy = |link: &Link| Link { name: link.name.clone(), by_vlan: Vec::new(), ..*link };
         let mut layout = Self::empty(config, self.board.clone());
         layout.links = self.links.iter().map(|link| link.as_ref().map(copy)).collect();
+        (layout.poll_ms, layout.node_number) = (self.poll_ms, self.node_number);
         layout.port.clone_from(&self.port);
         let earlier = before.map_or(&[][..], |before| &before.attachments);
         layout.attachments.resize_with(earlier.len().max(2), || None);

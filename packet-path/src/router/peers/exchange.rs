@@ -2,8 +2,7 @@
 //! and the forwarding table.
 
 use super::lanes::{LaneRoom, Lanes};
-use crate::router::neighbours::Station;
-use nearstate_routing::fib::Fib;
+use nearstate_routing::{Fib, Neighbour};
 use nearstate_store::Doorbell;
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ const ROOM: LaneRoom = LaneRoom { incoming: 1024, outgoing: 128 };
 #[derive(Debug)]
 pub struct Exchange {
     pub(in crate::router) fib: Arc<Fib>,
-    pub lanes: Lanes<Station>,
+    pub lanes: Lanes<Neighbour>,
 }
 
 impl Exchange {

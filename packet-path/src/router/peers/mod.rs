@@ -12,18 +12,19 @@ pub use exchange::Exchange;
 pub(super) use lanes::{LaneRoom, Lanes};
 pub(super) use sessions::Sessions;
 
+use super::layout::FarPeer;
 use super::neighbours::Station;
-use super::{Arrival, Output, Role, Vrf, messages};
+use super::{Arrival, IP_AT, Output, Role, Vrf, messages};
 use crate::frame::{BURST_MAX, Frame, FramePool};
 use crate::packet::ends::Ends;
-use crate::packet::headers::ethernet;
+use crate::packet::headers::ethernet::{self, MacAddress};
 use crate::packet::headers::{ipv4, ipv6, udp};
 use crate::packet::parsed::{IpVersion, Parsed, Transport};
 use crate::packet::{self, Verify};
 use crate::verdict::DropReason;
 use core::net::IpAddr;
-use nearstate_routing::{Instant, bfd};
-use nearstate_store::Time;
+use nearstate_routing::{Instant, Neighbour, bfd};
+use nearstate_store::{Address, Time};
 use serde::{Deserialize, Serialize};
 
 const BGP_PORT: u16 = 179;
@@ -51,25 +52,48 @@ impl Vrf {
         let from = parsed.tuple.source;
         let to = parsed.tuple.destination;
         let sender = Station::new(self.interface_of(frame).id, from.address);
-        let gateway = self.layout.gateway(sender)?;
-        if self.layout.node_address_towards(sender) != Some(to.address) {
-            return None;
-        }
+        let is_to_node = self.layout.node_address_towards(sender) == Some(to.address);
+        let gateway = self.layout.gateway(sender).filter(|_| is_to_node);
         match parsed.transport {
-            Transport::Tcp { .. }
-                if gateway.is_peer && [from.port, to.port].contains(&BGP_PORT) =>
-            {
+            Transport::Tcp { .. } if [from.port, to.port].contains(&BGP_PORT) => {
+                let near = gateway.filter(|it| it.is_peer).map(|_| sender.into());
+                let Some(peer) = near.or_else(|| self.far_peer(sender, to.address)) else {
+                    // TCP repeats the SYN soon. After an error, the peer would wait for minutes.
+                    return (is_to_node && self.note_router(sender))
+                        .then_some(Arrival::Dropped(DropReason::ToRouter));
+                };
                 let packet = &frame.as_slice()[parsed.ip.into()..parsed.end.into()];
                 let exchange = self.layout.exchange.as_ref().filter(|_| self.role != Role::Copy);
-                let is_lost = exchange.is_some_and(|it| !it.lanes.deliver(sender, packet, 0));
+                let is_lost = exchange.is_some_and(|it| !it.lanes.deliver(peer, packet, 0));
                 Some(if is_lost { Arrival::Dropped(DropReason::ToRouter) } else { Arrival::Taken })
             }
-            Transport::Udp if gateway.has_bfd && to.port == bfd::PORT => {
+            Transport::Udp if gateway?.has_bfd && to.port == bfd::PORT => {
                 self.on_bfd(now, sender, frame, &parsed);
                 Some(Arrival::Taken)
             }
             _ => None,
         }
+    }
+
+    /// Returns the peer several hops away that has sent a packet. Any link of its side will do.
+    fn far_peer(&self, sender: Station, to: Address) -> Option<Neighbour> {
+        let side_of = |it: Station| self.interface(it.attachment).side;
+        let is_it = |it: &&FarPeer| {
+            it.station.address == sender.address
+                && it.local == to
+                && side_of(it.station) == side_of(sender)
+        };
+        self.layout.far_peers.iter().find(is_it).map(FarPeer::neighbour)
+    }
+
+    /// Reports a router that may be an unnumbered peer. Returns whether it may.
+    pub(super) fn note_router(&self, router: Station) -> bool {
+        let is_new = super::is_link_local(&router.address)
+            && !self.layout.gateway(router).is_some_and(|it| it.is_peer);
+        if is_new && self.role != Role::Copy {
+            self.layout.board.routers.force_push(router);
+        }
+        is_new
     }
 
     /// Only the first router has sessions. It gets copies of the packets of the other threads.
@@ -147,7 +171,9 @@ impl Vrf {
             let has_sent = self.has_room(pool)
                 && exchange.lanes.take_outgoing(|parcel| {
                     let write = |frame: &mut Frame| messages::write_packet(frame, &parcel.packet);
-                    self.send_from_node(now, parcel.party, pool, write);
+                    if let Some(hop) = self.hop_to(parcel.party) {
+                        self.send_from_node(now, hop, pool, write);
+                    }
                 });
             if !has_sent {
                 return;
@@ -164,7 +190,19 @@ impl Vrf {
         pool: &mut FramePool,
         write: impl FnOnce(&mut Frame),
     ) {
-        if self.is_standby {
+        self.send_from(now, to, self.interface(to.attachment).node_mac, pool, write);
+    }
+
+    /// Does the same from any Ethernet address.
+    pub(super) fn send_from(
+        &mut self,
+        now: Time,
+        to: Station,
+        source: MacAddress,
+        pool: &mut FramePool,
+        write: impl FnOnce(&mut Frame),
+    ) {
+        if self.is_standby || to.is_blackhole() {
             return;
         }
         let Some(destination) = self.mac_of(now, to, pool) else {
@@ -172,9 +210,9 @@ impl Vrf {
         };
         let Some(mut frame) = self.take_frame(to.attachment, pool) else { return };
         write(&mut frame);
-        let source = self.interface(to.attachment).node_mac;
+
         let kind =
-            if to.address.ipv4().is_some() { ethernet::TYPE_IPV4 } else { ethernet::TYPE_IPV6 };
+            if frame.bytes[IP_AT] >> 4 == 4 { ethernet::TYPE_IPV4 } else { ethernet::TYPE_IPV6 };
         messages::write_ethernet_header(&mut frame, Ends { source, destination }, kind);
         self.output.push_back(Output::Send(frame, Time(u64::MAX)));
     }

@@ -39,13 +39,13 @@ impl Router {
         }
         let shares_outside = tenants.shortcuts.summary(tenant)?.shares_outside;
         if !shares_outside || !vrf.is_outside(side.opposite(), || leaves.destination) {
-            return vrf.own_hop(side.opposite(), leaves);
+            return vrf.own_hop(side.opposite(), &passage);
         }
         // A packet to another zone or tenant must pass a second chain.
         let leaves_cluster = side == Side::Inside
             && tenants.directory.tenant_of(&leaves.source) == Some(tenant)
             && self.own.is_outside(Side::Outside, || leaves.destination);
-        leaves_cluster.then(|| self.own.own_hop(Side::Outside, leaves))?
+        leaves_cluster.then(|| self.own.own_hop(Side::Outside, &passage))?
     }
 
     /// Returns the side from which a tenant's chain gets the packets of a wire, if it does.

@@ -230,6 +230,23 @@ impl Router {
         tenants.due_at = Some(Time(0));
     }
 
+    /// Lets those VRFs of tenants work that need it.
+    pub(super) fn tell_some_tenants(&mut self, needs: fn(&Vrf) -> bool, work: fn(&mut Vrf)) {
+        for id in
+            (0..self.tenants.as_ref().map_or(0, |it| it.all.len())).map(|at| TenantId(at as u16))
+        {
+            if self.vrf_of(id).is_some_and(needs) {
+                self.with_tenant(id, work);
+            }
+        }
+    }
+
+    /// Returns the VRFs of all tenants, with `default`.
+    pub(super) fn vrfs(&self) -> impl Iterator<Item = &Vrf> {
+        let further = self.tenants.iter().flat_map(|it| it.all.iter().flatten());
+        further.map(|tenant| &tenant.vrf).chain([&self.own])
+    }
+
     /// Gives due tenants their turns while the output queue has room.
     pub(super) fn serve_tenants(&mut self, now: Time, pool: &mut FramePool) {
         let Some(tenants) = self.tenants.as_deref_mut() else { return };

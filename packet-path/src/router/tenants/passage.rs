@@ -204,9 +204,9 @@ impl Router {
             if !summary.shares_outside || !is_outside() {
                 frame.set_mark(Mark { is_on_own_wire: true, ..mark });
                 let key = RouteKey::of(mark.tenant, &frame).filter(|_| summary.is_simple);
-                let from = |wire: Wire| Some(self.own.layout.link(wire.link())?.shared_mac);
+                let link = |wire: Wire| self.own.layout.link(wire.link());
                 if key
-                    .and_then(|key| shortcuts.address(now, (summary, key), &mut frame, from))
+                    .and_then(|key| shortcuts.address(now, (summary, key), &mut frame, link))
                     .is_some()
                 {
                     return Ok(Some(frame));

@@ -14,7 +14,7 @@ use crate::packet::integers::get_array;
 use crate::packet::mss;
 use crate::router::edge::Treatment;
 use crate::router::layout::Link;
-use crate::router::{Vrf, destination, source, write_macs};
+use crate::router::{Vrf, destination, write_macs};
 use crate::tenant_counts::TenantCounts;
 use core::net::IpAddr;
 use nearstate_placement::Side;
@@ -187,6 +187,7 @@ struct CachedRoute {
     until_ns: u64,
     epoch: u32,
     mac: [u8; 6],
+    is_from_node: bool,
     mtu: u16,
     /// 0 if segment sizes stay.
     clamp_mss_to: u16,
@@ -257,21 +258,22 @@ impl Shortcuts {
         }
     }
 
-    /// Addresses a frame by its route, if that is known. `from` is the Ethernet address of a wire.
+    /// Addresses a frame by its route, if that is known. `link` returns the interface of a wire.
     #[inline(always)]
-    pub(super) fn address(
+    pub(super) fn address<'a>(
         &self,
         now: Time,
         (summary, key): (&Summary, RouteKey),
         frame: &mut Frame,
-        from: impl FnOnce(Wire) -> Option<MacAddress>,
+        link: impl FnOnce(Wire) -> Option<&'a Link>,
     ) -> Option<()> {
         let route = self.routes.get(key.set())?.0.iter().find(|route| route.key == key)?;
         let attachment = frame.side.into();
         let holds = route.epoch == summary.epoch
             && now.0 < route.until_ns
             && usize::from(frame.len) <= IP_AT + usize::from(route.mtu);
-        let from = from(summary.wire(attachment).filter(|_| holds)?)?;
+        let link = link(summary.wire(attachment).filter(|_| holds)?)?;
+        let from = if route.is_from_node { link.node_mac } else { link.shared_mac };
         if route.clamp_mss_to > 0 {
             mss::clamp(&mut frame.as_mut_slice()[IP_AT..], route.clamp_mss_to.into());
         }
@@ -288,7 +290,7 @@ impl Shortcuts {
             return;
         };
         // The VRF must see the first use of an old entry, because that asks the neighbour again.
-        let choice = vrf.choose(frame.side, || source(frame), &destination(frame));
+        let choice = vrf.choose_for_all_flows(frame.side, &destination(frame));
         let Some(refresh_at) = choice.and_then(|it| vrf.neighbours.refresh_at(it.hop)) else {
             return;
         };
@@ -299,6 +301,7 @@ impl Shortcuts {
             until_ns: refresh_at.min(longest).0,
             epoch: summary.epoch,
             mac: EthernetFrame::new_unchecked(frame.as_slice()).destination().0,
+            is_from_node: interface.source_mac != interface.shared_mac,
             mtu: interface.mtu as u16,
             clamp_mss_to: interface.clamp_mss_to.unwrap_or(0) as u16,
         };

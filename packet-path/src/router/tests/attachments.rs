@@ -115,6 +115,7 @@ impl World {
                 side,
                 arrives: ends,
                 leaves: ends,
+                ports: [0; 4],
             })?;
             Some((side, Wire(hop.wire.link().0, hop.wire.vlan())))
         });

@@ -4,8 +4,8 @@ use super::attachments::{address, layout};
 use super::*;
 use crate::nf::topology::Uplink;
 use crate::router::peers::Exchange;
-use crate::router::vrf::choice::Origin;
-use nearstate_routing::{FibWriter, Neighbour};
+use crate::router::vrf::choice::{Origin, Scope};
+use nearstate_routing::{FibWriter, LinkId, Neighbour};
 use nearstate_store::Doorbell;
 
 const STATIC: &str = r#"
@@ -35,7 +35,7 @@ const TWO_UPLINKS: &str = r#"
 const SECOND: AttachmentId = AttachmentId(2);
 
 fn hop(router: &Router, side: Side, from: &str, to: &str) -> Option<Address> {
-    router.own.choose(side, || address(from), &address(to)).map(|choice| choice.hop.address)
+    router.own.choose(side, &address(from), &address(to)).map(|choice| choice.hop.address)
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn learning(prefixes: &[&str]) -> (Router, FibWriter) {
 fn a_learned_route_wins_if_it_is_longer_or_the_static_gateway_is_dead() {
     let (mut router, _fib) = learning(&["0.0.0.0/0", "8.8.8.0/24", "203.0.0.0/16", "192.0.2.8/29"]);
     let origin = |router: &Router, to| {
-        router.own.choose(Side::Outside, || address("10.0.0.7"), &address(to)).unwrap().origin
+        router.own.choose(Side::Outside, &address("10.0.0.7"), &address(to)).unwrap().origin
     };
     for (to, expected) in [
         ("8.8.8.8", Origin::Learned),
@@ -133,6 +133,100 @@ fn the_addresses_of_an_uplink_leave_only_by_it() {
     router.own.follow(Time(0));
     assert!(uplinks.iter().map(Uplink::is_down).eq([false, true]));
     assert!(router.own.route_changes() > before, "the kernel path must forget its lines");
+}
+
+#[test]
+fn a_dead_or_foreign_next_hop_leaves_its_packets_to_a_shorter_prefix() {
+    let (router, mut fib) = learning(&["8.0.0.0/8"]);
+    let mut world = World { router, ..world() };
+    let silent = Station::new(Side::Outside, address("192.0.2.77"));
+    fib.insert("8.8.8.0/24".parse().unwrap(), &[silent.into()], 1).unwrap();
+    let length =
+        |world: &World, scope| world.router.own.best(scope, &address("8.8.8.8")).unwrap().length;
+    assert_eq!(
+        [Scope::Side(Side::Outside), Scope::Attachment(SECOND)].map(|it| length(&world, it)),
+        [24, 8]
+    );
+    for _ in 0..50 {
+        world.now = world.now.plus_ms(100);
+        world.router.follow(world.now);
+        world.router.on_deadline(world.now, &mut FramePool::new(16));
+        world.router.own.learn(
+            world.now,
+            Station::new(SECOND, address("198.51.100.1")),
+            HOST,
+            true,
+        );
+    }
+    assert_eq!(length(&world, Scope::Side(Side::Outside)), 8);
+    world.router.own.learn(world.now, silent, HOST, false);
+    assert_eq!(length(&world, Scope::Side(Side::Outside)), 24);
+}
+
+#[test]
+fn a_recursive_next_hop_never_resolves_through_itself() {
+    let (router, mut fib) = learning(&["9.0.0.0/8"]);
+    let far = Neighbour { link: LinkId(1).far(), address: [9, 9, 9, 9].into() };
+    ["9.9.9.9/32", "7.0.0.0/8"]
+        .iter()
+        .for_each(|it| fib.insert(it.parse().unwrap(), &[far], 1).unwrap());
+    for wanted in ["198.51.100.1", "192.0.2.1"] {
+        for to in ["7.0.0.1", "9.9.9.9"] {
+            assert_eq!(hop(&router, Side::Outside, "10.0.0.7", to), Some(address(wanted)));
+        }
+        fib.remove("9.0.0.0/8".parse().unwrap());
+    }
+}
+
+#[test]
+fn static_routes_share_flows_by_weight_and_the_kernel_path_agrees() {
+    let config = "inside.addresses = ['10.0.0.1/24']\n[outside]\naddresses = ['192.0.2.9/24']
+        routes = ['default via 192.0.2.1 weight 3', 'default via 192.0.2.2 weight 1',
+            'default via 192.0.2.3', 'blackhole 9.0.0.0/8']";
+    let mut world = configured(config, "n1");
+    for it in 1..=3 {
+        world.router.own.learn(
+            world.now,
+            Station::new(Side::Outside, Address::v4([192, 0, 2, it])),
+            MacAddress([2, 0, 0, 0, 0, it]),
+            true,
+        );
+    }
+    let ends = Ends { source: address("10.0.0.7"), destination: address("8.8.8.8") };
+    let mut shares = [0_u32; 4];
+    for port in 1000..1400 {
+        let packet =
+            PacketBuilder::udp(Endpoint { port, ..end("10.0.0.7") }, end("8.8.8.8")).build();
+        let frame = world.leaves(Side::Outside, &packet).unwrap().unwrap();
+        let ports = packet[34..38].try_into().unwrap();
+        let passage = Passage {
+            tenant: Mark::CLUSTER,
+            wire: Side::Inside.into(),
+            side: Side::Inside,
+            arrives: ends,
+            leaves: ends,
+            ports,
+        };
+        assert_eq!(world.router.hop_towards(passage).unwrap().mac.0, frame.bytes[..6]);
+        shares[usize::from(frame.bytes[5])] += 1;
+    }
+    assert!(shares[1].abs_diff(300) < 30 && shares[3] == 0, "{shares:?}");
+    assert_eq!(world.router.own.choose_for_all_flows(Side::Outside, &ends.destination), None);
+    assert_eq!(
+        world.leaves(Side::Outside, &udp("10.0.0.7", "9.0.0.1").build()).err(),
+        Some(DropReason::NotRouted)
+    );
+}
+
+#[test]
+fn errors_of_an_attachment_without_a_routable_address_borrow_one() {
+    for (more, wanted) in [("", "192.0.2.80"), ("icmp-sources = ['9.9.9.9']", "9.9.9.9")] {
+        let config =
+            "inside.addresses = ['10.0.0.1/24']\n[outside]\naddresses = ['169.254.0.1/31']";
+        let mut world = configured(&format!("{config}\n{more}"), "n1");
+        let (_, error) = world.arrives(Side::Outside, &udp("8.8.8.8", "10.0.0.7").ttl(1));
+        assert_eq!(source(&error), address(wanted));
+    }
 }
 
 fn leads_back(router: &Router, side: Side, to: &str) -> bool {

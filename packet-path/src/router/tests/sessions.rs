@@ -50,7 +50,7 @@ fn a_route_fails_over_within_the_detection_time_of_bfd() {
         let mut first = node("first", network, length, 2, &[1]);
         let mut second = node("second", network, length, 3, &[1]);
         let state = |world: &World| {
-            let used = world.router.own.choose(Side::Outside, || address(far), &address(far));
+            let used = world.router.own.choose(Side::Outside, &address(far), &address(far));
             let status = &world.router.own.layout.gateways[0].status;
             (used.unwrap().hop.address.octets()[15], status.bfd(), status.bfd_failures())
         };

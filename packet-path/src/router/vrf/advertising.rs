@@ -1,7 +1,10 @@
 //! IPv6 router advertisements (RFC 4861 section 6.2).
 //!
-//! All visible nodes send the same message from the shared addresses, so hosts see one router. A
-//! node that ends sends no last advertisement, because the router stays.
+//! The active node sends them from the shared addresses, so hosts see one router. A node that ends
+//! sends no last advertisement, because the router stays.
+//!
+//! An unnumbered BGP peer learns its neighbour from advertisements. So on a link with such a peer
+//! and no hosts, each node sends them from its own addresses.
 
 use crate::config::router::{Advertisements, MTU_MIN, RouterSide};
 use crate::frame::{AttachmentId, Frame, FramePool};
@@ -10,8 +13,11 @@ use crate::packet::headers::ethernet::{self, EthernetFrame, HEADER_BYTES as IP_A
 use crate::packet::headers::ipv6::{self, Ipv6Packet};
 use crate::packet::headers::neighbour;
 use crate::packet::prefix::Prefix;
+use crate::router::election::Duty;
 use crate::router::errors::{fill_checksum_v6, is_checksum_right_v6};
+use crate::router::interface::Interface;
 use crate::router::layout::Layout;
+use crate::router::neighbours::Station;
 use crate::router::{Arrival, Output, Vrf, link_local, messages};
 use core::net::Ipv6Addr;
 use nearstate_store::{Address, Time};
@@ -38,6 +44,7 @@ const FIRST_INTERVAL_MS: u64 = 16_000;
 const FIRST_ADVERTISEMENTS: u8 = 3;
 /// Removed prefixes that an advertisement names.
 const FORMER_MAX: usize = 8;
+const PEER_INTERVAL_S: u16 = 4;
 const INTERVAL_MS_MIN: u64 = 3000;
 
 /// The advertisement of an attachment.
@@ -45,6 +52,9 @@ const INTERVAL_MS_MIN: u64 = 3000;
 pub(in crate::router) struct Advertisement {
     /// The ICMPv6 message without its checksum.
     message: Vec<u8>,
+    /// The router's Ethernet address, and whether that is the node's own.
+    mac: MacAddress,
+    is_of_node: bool,
     prefixes: Vec<Prefix>,
     /// Whether the attachment has no advertisements any longer.
     is_last: bool,
@@ -109,6 +119,22 @@ fn push_former_services(message: &mut Vec<u8>, before: &Advertisements, now: &Ad
 }
 
 impl Advertisement {
+    /// Returns the advertisement by which BGP peers find a node, unless hosts need the usual one.
+    pub(in crate::router) fn for_peers(on: &RouterSide, node_mac: MacAddress) -> Option<Self> {
+        if on.serves_hosts() {
+            return None;
+        }
+        let bare = Advertisements {
+            prefixes: Some(Vec::new()),
+            lifetime_s: 0,
+            interval_s: PEER_INTERVAL_S,
+            ..<_>::default()
+        };
+        let on =
+            RouterSide { advertisements: on.advertisements.clone().or(Some(bare)), ..on.clone() };
+        Some(Self { is_of_node: true, ..Self::new(&on, node_mac, None)? })
+    }
+
     /// Returns the advertisement of an attachment, if it has one.
     pub(in crate::router) fn new(
         on: &RouterSide,
@@ -117,8 +143,10 @@ impl Advertisement {
     ) -> Option<Self> {
         // Until the next reload, a router that has stopped advertising says so to the hosts.
         let last = Advertisements { prefixes: Some(Vec::new()), lifetime_s: 0, ..<_>::default() };
-        let config =
-            on.advertisements.as_ref().or(before.filter(|it| !it.is_last).map(|_| &last))?;
+        let config = on
+            .advertisements
+            .as_ref()
+            .or(before.filter(|it| !it.is_last && !it.is_of_node).map(|_| &last))?;
         let prefixes = config.prefixes_on(on);
         let earlier = before.iter().flat_map(|it| it.prefixes.iter().chain(&it.former));
         let former: Vec<Prefix> =
@@ -145,6 +173,8 @@ impl Advertisement {
         let is_last = on.advertisements.is_none();
         Some(Self {
             message,
+            mac,
+            is_of_node: false,
             prefixes,
             is_last,
             former,
@@ -157,7 +187,7 @@ impl Advertisement {
         messages::write_ethernet_header(frame, macs, ethernet::TYPE_IPV6);
         frame.len = (IP_AT + ipv6::HEADER_BYTES + self.message.len()) as u16;
         let bytes = &mut frame.as_mut_slice()[IP_AT..];
-        let ends = Ends { source: link_local(macs.source).octets().into(), destination: to };
+        let ends = Ends { source: link_local(self.mac).octets().into(), destination: to };
         messages::write_ipv6_header(bytes, ends, ipv6::PROTOCOL_ICMPV6);
         bytes[ipv6::HEADER_BYTES..].copy_from_slice(&self.message);
         fill_checksum_v6(bytes);
@@ -240,30 +270,35 @@ impl Vrf {
         while self.has_room(pool)
             && let Some(id) = self.advertising.next_due(now, &self.layout)
         {
-            let is_silent = self.presence.is_hidden() || self.is_muted || self.is_standby;
-            let Some(message) = advertisement(&self.layout, id).filter(|_| !is_silent) else {
-                continue;
-            };
+            let Interface { source_mac, duty, .. } = *self.interface(id);
+            let is_silent = self.presence.is_hidden() || self.is_muted || duty == Duty::Backup;
+            let message = advertisement(&self.layout, id).filter(|it| it.is_of_node || !is_silent);
+            let Some(message) = message.filter(|_| !self.is_standby) else { continue };
             let Some(mut frame) = self.take_frame(id, pool) else { continue };
             let all = neighbour::ALL_NODES;
-            let source = self.interface(id).shared_mac;
+            let source = if message.is_of_node { message.mac } else { source_mac };
             message.write(&mut frame, Ends { source, destination: neighbour::group_mac(all) }, all);
             self.output.push_back(Output::Send(frame, Time(u64::MAX)));
         }
     }
 
-    /// Answers a router solicitation. Returns `None` for other frames, and without advertisements.
-    pub(super) fn on_solicitation(&mut self, now: Time, frame: &mut Frame) -> Option<Arrival> {
-        let interface = self.interface_of(frame);
-        let source = interface.shared_mac;
-        let message = advertisement(&self.layout, interface.id)?;
+    /// Answers a router solicitation, and notes the advertisement of a possible BGP peer. Returns
+    /// `None` for other frames, and on an attachment without advertisements.
+    pub(super) fn on_router_message(&mut self, now: Time, frame: &mut Frame) -> Option<Arrival> {
+        let id = self.interface_of(frame).id;
+        let message = advertisement(&self.layout, id)?;
         let packet = Ipv6Packet::new_checked(&frame.as_slice()[IP_AT..]).ok()?;
+        let is_of_peer = message.is_of_node && packet.payload().starts_with(&[ADVERTISEMENT, 0]);
         let is_valid = packet.next_header() == ipv6::PROTOCOL_ICMPV6
             && packet.hop_limit() == neighbour::HOP_LIMIT
             && packet.payload().len() >= SOLICITATION_BYTES_MIN
-            && packet.payload().starts_with(&[SOLICITATION, 0])
+            && (is_of_peer || packet.payload().starts_with(&[SOLICITATION, 0]))
             && is_checksum_right_v6(&packet);
         let host = is_valid.then(|| packet.source())?;
+        if is_of_peer {
+            self.note_router(Station::new(id, Address::from_octets(host.octets())));
+            return Some(Arrival::Taken);
+        }
         let sender = EthernetFrame::new_unchecked(frame.as_slice()).source();
         // All link-local addresses have one /64, so the limit counts by the Ethernet address.
         let [.., a, b, c, d] = sender.0;
@@ -273,7 +308,7 @@ impl Vrf {
         }
         // The answer goes only to this host, so it wakes no other one (RFC 7772, RFC 6085).
         let to = if host.is_unspecified() { neighbour::ALL_NODES } else { host };
-        message.write(frame, Ends { source, destination: sender }, to);
-        Some(Arrival::Answered)
+        let macs = Ends { source: message.mac, destination: sender };
+        Some(self.answer(frame, message.mac, |frame| message.write(frame, macs, to)))
     }
 }

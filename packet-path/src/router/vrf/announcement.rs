@@ -2,9 +2,9 @@
 //!
 //! All nodes share one Ethernet address. A switch sends frames for it to the port that sent from it
 //! last. If that node fails, the switch keeps sending frames there until another node sends from
-//! the address. But the other nodes receive nothing, so they have nothing to answer. So they
-//! announce the addresses when a node fails, like a host that takes over an address (RFC 5227
-//! section 2.3, RFC 4861 section 7.2.6).
+//! the address. But the other nodes receive nothing, so they have nothing to answer. So the
+//! next active node announces the addresses, like a host that takes over an address (RFC 5227
+//! section 2.3, RFC 4861 section 7.2.6). Below level 3 all nodes count as active.
 //!
 //! The first node of a cluster also announces the addresses. Neighbours may still remember the
 //! Ethernet address of an earlier gateway, and would send packets there for minutes. They remember
@@ -14,6 +14,7 @@ use crate::frame::{AttachmentId, Frame, FramePool};
 use crate::packet::ends::Ends;
 use crate::packet::headers::ethernet::{self, MacAddress};
 use crate::packet::headers::neighbour::{self, NeighbourMessage};
+use crate::router::interface::Interface;
 use crate::router::messages;
 use crate::router::neighbours::Station;
 use crate::router::{OUTPUT_MAX, Output, Role, Vrf};
@@ -33,7 +34,13 @@ impl Vrf {
     }
 
     pub(in crate::router) fn begin_announcing(&mut self) {
-        self.announcing = Some(AttachmentId(0));
+        self.recheck_elections();
+        self.announce_from(AttachmentId(0));
+    }
+
+    /// Schedules the announcements of an attachment, and of all later ones.
+    pub(in crate::router) fn announce_from(&mut self, first: AttachmentId) {
+        self.announcing = Some(self.announcing.map_or(first, |next| next.min(first)));
         self.advertising.begin_again();
     }
 
@@ -59,10 +66,15 @@ impl Vrf {
 
     fn announce_on(&mut self, id: AttachmentId, pool: &mut FramePool) {
         let layout = self.layout.clone();
-        let Some(attachment) = layout.attachment(id) else { return };
+        let Interface { source_mac, shared_mac, .. } = *self.interface(id);
+        let Some(attachment) = layout.attachment(id).filter(|_| source_mac == shared_mac) else {
+            return;
+        };
         let addresses = &attachment.config.addresses;
         let mut all = ArrayVec::<Address, ANNOUNCED_MAX>::new();
-        let own = addresses.iter().map(|own| Address::from(own.address));
+        let shared =
+            addresses.iter().filter(|it| !attachment.config.node_addresses.contains(&it.address));
+        let own = shared.map(|own| Address::from(own.address));
         let others = addresses.iter().flat_map(|own| {
             let below = |it: &Address| it.bits() < *own.network.span().start();
             let from = self.external.partition_point(below);
@@ -75,9 +87,7 @@ impl Vrf {
                 break;
             }
         }
-        all.iter().for_each(|address| {
-            self.announce_one(id, self.interface(id).shared_mac, address, pool)
-        });
+        all.iter().for_each(|address| self.announce_one(id, shared_mac, address, pool));
     }
 
     /// Announces the addresses that only this node has. A node with another name, and so with

@@ -9,6 +9,7 @@ use crate::packet::headers::arp::{self, ArpMessage};
 use crate::packet::headers::ethernet::{EthernetFrame, HEADER_BYTES as IP_AT, MacAddress};
 use crate::packet::headers::ipv6::{self, Ipv6Packet};
 use crate::packet::headers::neighbour::{self, NeighbourMessage};
+use crate::router::election::Duty;
 use crate::router::neighbours::Station;
 use crate::router::{Arrival, Vrf, errors, link_local, messages};
 use crate::verdict::DropReason;
@@ -43,10 +44,7 @@ impl Vrf {
                 messages::relay(frame, interface.node_mac, interface.shared_mac);
                 Arrival::Answered
             }
-            Some(mac) => {
-                messages::answer_arp(frame, mac);
-                Arrival::Answered
-            }
+            Some(mac) => self.answer(frame, mac, |frame| messages::answer_arp(frame, mac)),
             None => Arrival::Taken,
         }
     }
@@ -72,8 +70,30 @@ impl Vrf {
             self.learn(now, Station::new(attachment, sender), mac, answer.is_some());
         }
         let Some(mac) = answer else { return Some(Arrival::Taken) };
-        messages::answer_neighbour(frame, mac, message.target);
-        Some(Arrival::Answered)
+        Some(
+            self.answer(frame, mac, |frame| messages::answer_neighbour(frame, mac, message.target)),
+        )
+    }
+
+    /// Lets `write` replace a request by the answer for an Ethernet address of the node. A backup
+    /// answers for the shared one only if the active node has not got the request.
+    pub(super) fn answer(
+        &self,
+        frame: &mut Frame,
+        mac: MacAddress,
+        write: impl FnOnce(&mut Frame),
+    ) -> Arrival {
+        let interface = self.interface_of(frame);
+        let is_shared = mac == interface.shared_mac;
+        let is_to_all = EthernetFrame::new_unchecked(frame.as_slice()).destination().is_group();
+        if is_shared && is_to_all && interface.duty == Duty::Backup {
+            return Arrival::Taken;
+        }
+        write(frame);
+        if is_shared {
+            EthernetFrame::new_unchecked(frame.as_mut_slice()).set_source(interface.source_mac);
+        }
+        Arrival::Answered
     }
 
     /// Returns the Ethernet address to answer with, if the router or the chain has this IP address.

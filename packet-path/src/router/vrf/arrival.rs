@@ -12,6 +12,7 @@ use crate::packet::headers::{mpls, multicast_listener, neighbour, pcp, tcp, udp}
 use crate::packet::parsed::{Parsed, Transport};
 use crate::packet::{self, Verify};
 use crate::router::detours::{TYPE_PROBE, is_probe};
+use crate::router::election::is_election;
 use crate::router::errors::IcmpError;
 use crate::router::interface::Interface;
 use crate::router::layout::UnknownVlan;
@@ -75,8 +76,10 @@ impl Vrf {
         let to = header.destination();
         let from = header.source();
         let interface = self.interface_of(frame);
-        if from == interface.shared_mac || from == interface.node_mac {
-            if from == interface.shared_mac {
+        if (from == interface.shared_mac || from == interface.node_mac)
+            && !is_election(header.ether_type(), &frame.as_slice()[IP_AT..])
+        {
+            if from == interface.shared_mac && !self.elects() {
                 self.presence.on_other_node();
             }
             return Err(Arrival::Dropped(DropReason::OwnFrame));
@@ -102,6 +105,9 @@ impl Vrf {
             ethernet::TYPE_VLAN => return self.on_tagged(now, frame),
             ethernet::TYPE_SERVICE_VLAN => Arrival::Dropped(DropReason::OtherVlan),
             mpls::ETHER_TYPE => return self.check_labelled(frame, is_group),
+            TYPE_PROBE if is_election(ether_type, &frame.as_slice()[IP_AT..]) => {
+                self.on_election(now, frame)
+            }
             TYPE_PROBE if is_probe(frame) => return Received::DetourProbe,
             _ => Arrival::ForPipe,
         })
@@ -215,7 +221,9 @@ impl Vrf {
     fn on_unroutable(&mut self, now: Time, frame: &mut Frame, is_group: bool) -> Arrival {
         let is_own = !is_group && self.is_own(&destination(frame));
         let taken = is_own.then(|| self.on_session_packet(now, frame)).flatten();
-        taken.unwrap_or(Arrival::Dropped(DropReason::NotRouted))
+        taken
+            .or_else(|| self.on_probe_answer(frame))
+            .unwrap_or(Arrival::Dropped(DropReason::NotRouted))
     }
 
     /// Processes a packet in a chain with zones. It may stay on its side.
@@ -335,7 +343,7 @@ impl Vrf {
         if (is_shared || self.is_service(to)) && is_ping(frame) {
             return self.on_packet_to_router(now, frame);
         }
-        Arrival::ForPipe
+        is_shared.then(|| self.on_probe_answer(frame)).flatten().unwrap_or(Arrival::ForPipe)
     }
 
     pub(in crate::router) fn is_service(&self, address: &Address) -> bool {
@@ -397,7 +405,9 @@ impl Vrf {
         now: Time,
         frame: &mut Frame,
     ) -> Arrival {
-        if let Some(arrival) = self.on_session_packet(now, frame) {
+        if let Some(arrival) =
+            self.on_session_packet(now, frame).or_else(|| self.on_probe_answer(frame))
+        {
             return arrival;
         }
         if self.presence.is_hidden() {
@@ -409,7 +419,7 @@ impl Vrf {
         };
         match parsed.transport {
             Transport::Echo { request: true } => {
-                let mac = self.interface_of(frame).shared_mac;
+                let mac = self.interface_of(frame).source_mac;
                 messages::answer_echo(frame, &parsed, mac);
                 Arrival::Answered
             }
@@ -438,7 +448,7 @@ impl Vrf {
     /// Processes packets that must stay on their link: neighbour discovery, pings to the router,
     /// and multicast listener queries.
     fn on_link_local(&mut self, now: Time, frame: &mut Frame, to_group: bool) -> Arrival {
-        let arrival = self.on_neighbour(now, frame).or_else(|| self.on_solicitation(now, frame));
+        let arrival = self.on_neighbour(now, frame).or_else(|| self.on_router_message(now, frame));
         if let Some(arrival) = arrival {
             return arrival;
         }
@@ -463,7 +473,7 @@ impl Vrf {
         if !self.write_error(now, frame, error) {
             return Arrival::Dropped(reason);
         }
-        messages::return_to_sender(frame, self.interface_of(frame).shared_mac);
+        messages::return_to_sender(frame, self.interface_of(frame).source_mac);
         Arrival::Refused(reason)
     }
 

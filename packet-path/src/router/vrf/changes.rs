@@ -40,6 +40,7 @@ impl Vrf {
         if is_new {
             self.route_changes += 1;
             self.groups = Groups::new(&self.layout, &self.external);
+            self.choose_error_sources();
         }
     }
 
@@ -55,6 +56,7 @@ impl Vrf {
         if is_new {
             self.derive_interfaces();
         }
+        self.adopt_probes();
         self.follow_gateways();
     }
 
@@ -79,7 +81,7 @@ impl Vrf {
                 self.neighbours.add_static(station, fixed.mac);
             }
         }
-        self.gateways.adopt(&layout.gateways);
+        self.elections.keep(|id| place(&before, id) == place(&layout, id));
         if self.role == Role::First {
             self.sessions.adopt(&layout);
             self.advertising.adopt(&before, &layout);
@@ -87,7 +89,7 @@ impl Vrf {
         self.groups = Groups::new(&layout, &self.external);
         self.find_shared_addresses();
         self.derive_interfaces();
-        self.follow_gateways();
+        self.watch_next_hops();
     }
 
     /// Derives everything that depends on both the layout and the topology.
@@ -115,6 +117,8 @@ impl Vrf {
         self.interfaces = interfaces;
         self.route_changes += 1;
         self.derive_mtus();
+        self.choose_error_sources();
+        self.follow_duties();
     }
 
     /// Sets the state of an interface, and returns whether that is new. A configured MTU stays in
@@ -125,6 +129,7 @@ impl Vrf {
         let is_new = core::mem::replace(known, status) != status;
         if is_new {
             self.derive_mtus();
+            self.follow_duties();
             self.neighbours.change_all();
         }
         is_new
@@ -162,6 +167,9 @@ impl Vrf {
 
     /// Follows what other threads have found. Call this several times a second.
     pub(crate) fn follow(&mut self, now: Time) {
+        if self.has_new_next_hops() {
+            self.watch_next_hops();
+        }
         self.follow_gateways();
         let changes = self.layout.exchange.as_ref().map_or(0, |exchange| exchange.fib.changes());
         let changes = changes + self.table().map_or(0, |table| table.changes());
@@ -185,16 +193,7 @@ impl Vrf {
         if has_changed {
             self.choose_gateways();
         }
-        if self.role != Role::First {
-            return;
-        }
-        for (uplink, attachment) in self.topology.uplinks.iter().zip(&self.uplinks) {
-            // The NATs have only IPv4 addresses.
-            let source = uplink.sources.iter().find(|it| it.is_ipv4()).or(uplink.sources.first());
-            let like = source.map(|source| Address::from(source.address()));
-            let is_up = attachment.zip(like).is_some_and(|(id, like)| self.has_default(id, &like));
-            uplink.set_down(!is_up);
-        }
+        self.report_uplinks();
     }
 
     /// Lets a copy decide as the routers of the packet threads do now.
@@ -204,7 +203,7 @@ impl Vrf {
         for link in layout.link_numbers() {
             self.set_link(link, layout.board.link(link));
         }
-        self.gateways.believe_reports();
+        self.believe_reports();
         self.follow_gateways();
     }
 }

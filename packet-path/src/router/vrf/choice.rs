@@ -1,13 +1,15 @@
 //! Chooses the attachment and the next hop of a packet, among static and learned routes.
 //!
-//! The longest prefix wins, and of equal ones the static route while its gateway answers. A learned
+//! The longest prefix with a live next hop wins, and of equal ones the static route. A learned
 //! route never takes hosts from a network on a link.
 
 use crate::frame::AttachmentId;
 use crate::nf::topology::ZoneId;
 use crate::router::Vrf;
+use crate::router::flow_hash::{Leaving, fold};
 use crate::router::neighbours::Station;
-use crate::router::routes::Place;
+use crate::router::routes::{Place, Route};
+use core::cell::Cell;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use nearstate_placement::Side;
 use nearstate_routing::{LinkId, Neighbour};
@@ -20,6 +22,32 @@ pub(in crate::router) enum Scope {
     Side(Side),
     Zone(ZoneId),
     Attachment(AttachmentId),
+}
+
+/// What a search for a route looks for.
+#[derive(Clone, Copy)]
+pub(super) struct Query<'a> {
+    pub(super) scope: Scope,
+    pub(super) to: &'a Address,
+    pub(super) flow: &'a dyn Fn() -> u64,
+    /// Shorter learned prefixes do not count.
+    pub(super) length_min: u8,
+    pub(super) avoids_dead: bool,
+    /// Whether next hops count that are off the link.
+    pub(super) is_recursive: bool,
+}
+
+impl<'a> Query<'a> {
+    #[inline(always)]
+    pub(super) fn new(scope: Scope, to: &'a Address) -> Self {
+        Self { scope, to, flow: &|| 0, length_min: 0, avoids_dead: false, is_recursive: true }
+    }
+
+    /// Returns the query for the routes that win against one.
+    #[inline(always)]
+    pub(super) fn beyond(self, rival: Option<Choice>) -> Self {
+        Self { length_min: self.length_min.max(rival.map_or(0, |it| it.length + 1)), ..self }
+    }
 }
 
 /// Where a route comes from.
@@ -42,7 +70,7 @@ pub(crate) struct Choice {
 impl From<Neighbour> for Station {
     #[inline]
     fn from(Neighbour { link, address }: Neighbour) -> Self {
-        Self::new(AttachmentId(link.0), address.into())
+        Self::new(AttachmentId(link.near().0), address.into())
     }
 }
 
@@ -53,19 +81,13 @@ impl From<Station> for Neighbour {
 }
 
 impl Vrf {
-    /// Returns the route of a packet that the chain sends to a side. `source` is asked only if
-    /// the chain has uplinks.
+    /// Returns the route of a packet that the chain sends to a side.
     #[inline(always)]
-    pub(crate) fn choose(
-        &self,
-        side: Side,
-        source: impl FnOnce() -> Address,
-        to: &Address,
-    ) -> Option<Choice> {
+    pub(crate) fn choose(&self, side: Side, packet: &impl Leaving, to: &Address) -> Option<Choice> {
         if !self.has_topology {
-            return self.best(Scope::Side(side), to);
+            return self.best_for(Scope::Side(side), to, &|| packet.flow_hash());
         }
-        self.choose_by_topology(side, &source(), to)
+        self.choose_by_topology(side, packet, to)
     }
 
     #[inline]
@@ -77,16 +99,24 @@ impl Vrf {
     }
 
     #[inline(never)]
-    fn choose_by_topology(&self, side: Side, from: &Address, to: &Address) -> Option<Choice> {
+    fn choose_by_topology(
+        &self,
+        side: Side,
+        packet: &impl Leaving,
+        to: &Address,
+    ) -> Option<Choice> {
+        let from = &packet.source();
         let (scope, is_outside) = match &self.topology.zones {
             Some(zones) => (Scope::Zone(zones.of(to)), zones.of(to) == zones.outside()),
             None => (Scope::Side(self.carrying_side(side)), side == Side::Outside),
         };
         let mut uplinks = self.topology.uplinks.iter().zip(&self.uplinks).filter(|_| is_outside);
-        match uplinks.find(|(uplink, _)| uplink.sources.iter().any(|it| it.holds(from))) {
-            Some((_, attachment)) => self.best(Scope::Attachment((*attachment)?), to),
-            None => self.best(scope, to),
-        }
+        let scope = match uplinks.find(|(uplink, _)| uplink.sources.iter().any(|it| it.holds(from)))
+        {
+            Some((_, attachment)) => Scope::Attachment((*attachment)?),
+            None => scope,
+        };
+        self.best_for(scope, to, &|| packet.flow_hash())
     }
 
     #[inline(always)]
@@ -98,80 +128,86 @@ impl Vrf {
         })
     }
 
-    /// Returns the best route to a destination within a scope.
+    /// Returns the route of a VRF without zones and uplinks, unless it depends on the flow.
+    pub(in crate::router) fn choose_for_all_flows(
+        &self,
+        side: Side,
+        to: &Address,
+    ) -> Option<Choice> {
+        let is_spread = Cell::new(false);
+        let choice = self.best_for(Scope::Side(side), to, &|| is_spread.replace(true).into());
+        choice.filter(|_| !is_spread.get())
+    }
+
+    /// Returns the best route to a destination within a scope, for any one of its flows.
     #[inline(always)]
     pub(in crate::router) fn best(&self, scope: Scope, to: &Address) -> Option<Choice> {
-        self.best_at(self.layout.routes.place_of(to), scope, to)
+        self.best_for(scope, to, &|| 0)
     }
 
     #[inline(always)]
-    fn best_at(&self, place: Place, scope: Scope, to: &Address) -> Option<Choice> {
-        let admits = |attachment| self.admits(scope, attachment);
-        let route = self.layout.routes.best(place, admits, |gateway| self.gateways.reach(gateway));
-        let fixed = route.map(|route| Choice {
-            hop: Station::new(route.attachment, route.via.unwrap_or(*to)),
-            length: route.to.length(),
-            origin: if route.via.is_some() { Origin::Static } else { Origin::Connected },
-        });
-        let learns = match scope {
+    fn best_for(&self, scope: Scope, to: &Address, flow: &dyn Fn() -> u64) -> Option<Choice> {
+        self.best_at(self.layout.routes.place_of(to), Query { flow, ..Query::new(scope, to) })
+    }
+
+    #[inline(always)]
+    pub(super) fn best_at(&self, place: Place, query: Query<'_>) -> Option<Choice> {
+        let fixed = self.fixed(place, query, |_| true);
+        let learns = match query.scope {
             Scope::Side(side) => self.learns[side as usize],
             _ => self.learns != [false; 2],
         };
-        if learns { self.best_with_learned(scope, to, fixed) } else { fixed }
+        match fixed {
+            _ if !learns && !self.gateways.has_dead() => fixed,
+            Some(Choice { origin: Origin::Connected, .. }) => fixed,
+            _ if self.gateways.has_dead() => self.best_beside_dead(place, query, fixed),
+            _ => self.learned(query.beyond(fixed)).or(fixed),
+        }
     }
 
-    #[inline(never)]
-    fn best_with_learned(
+    /// Returns the best connected or static route.
+    #[inline(always)]
+    fn fixed(
         &self,
-        scope: Scope,
-        to: &Address,
+        place: Place,
+        query: Query<'_>,
+        is_usable: impl Fn(Station) -> bool,
+    ) -> Option<Choice> {
+        let Query { scope, to, flow, .. } = query;
+        let admits =
+            |it: &Route| self.admits(scope, it.attachment) && it.gateway().is_none_or(&is_usable);
+        let reach = |gateway| self.gateways.reach(gateway);
+        let route = self.layout.routes.best(place, admits, reach, move || flow() ^ fold(to))?;
+        Some(Choice {
+            hop: Station::new(route.attachment, route.via.unwrap_or(*to)),
+            length: route.to.length(),
+            origin: if route.via.is_some() { Origin::Static } else { Origin::Connected },
+        })
+    }
+
+    /// A dead next hop keeps its packets only if no other route exists. They then cause errors.
+    #[inline(never)]
+    fn best_beside_dead(
+        &self,
+        place: Place,
+        query: Query<'_>,
         fixed: Option<Choice>,
     ) -> Option<Choice> {
-        if fixed.is_some_and(|fixed| fixed.origin == Origin::Connected) {
-            return fixed;
-        }
-        // The table has only the longest prefix. If that leads elsewhere, a default route may not.
-        let learned = match self.learned(scope, to.ip()) {
-            Ok(learned) => learned,
-            Err(OutOfScope) if fixed.is_some_and(|fixed| fixed.length > 0) => None,
-            Err(OutOfScope) => {
-                let default = self.learned(scope, unspecified_like(to)).ok().flatten();
-                default.filter(|default| default.length == 0)
-            }
-        };
-        match (learned, fixed) {
-            (Some(learned), Some(fixed)) => {
-                let wins = learned.length > fixed.length
-                    || learned.length == fixed.length && self.gateways.is_dead(fixed.hop);
-                Some(if wins { learned } else { fixed })
-            }
-            _ => learned.or(fixed),
-        }
+        let is_alive = |hop| !self.gateways.is_dead(hop);
+        let live =
+            fixed.filter(|it| is_alive(it.hop)).or_else(|| self.fixed(place, query, is_alive));
+        let live = self.learned(Query { avoids_dead: true, ..query.beyond(live) }).or(live);
+        live.or_else(|| self.learned(query.beyond(fixed))).or(fixed)
     }
 
-    /// Of equal prefixes, that of the node's own speaker wins against that of the edge.
+    /// Whether the longest static route to a destination has only dead gateways.
     #[inline]
-    fn learned(&self, scope: Scope, to: IpAddr) -> Result<Option<Choice>, OutOfScope> {
-        let of_node = self.learned_by_node(scope, to);
-        if self.edge.is_none() {
-            return of_node;
-        }
-        match (of_node, self.learned_by_edge(scope, to)) {
-            (Ok(Some(own)), Ok(Some(other))) if other.length > own.length => Ok(Some(other)),
-            (Ok(Some(choice)), _) | (_, Ok(Some(choice))) => Ok(Some(choice)),
-            (of_node, of_edge) => of_node.and(of_edge),
-        }
-    }
-
-    #[inline]
-    fn learned_by_node(&self, scope: Scope, to: IpAddr) -> Result<Option<Choice>, OutOfScope> {
-        let Some(exchange) = &self.layout.exchange else { return Ok(None) };
-        let is_admitted = |via: Neighbour| self.admits(scope, AttachmentId(via.link.0));
-        let is_usable = |via| is_admitted(via) && !self.gateways.is_dead(Station::from(via));
-        let Some(found) = exchange.fib.look_up(to, is_usable) else { return Ok(None) };
-        let choice =
-            Choice { hop: found.via.into(), length: found.length, origin: Origin::Learned };
-        is_admitted(found.via).then_some(Some(choice)).ok_or(OutOfScope)
+    pub(in crate::router) fn has_dead_route(&self, to: &Address) -> bool {
+        let routes = &self.layout.routes;
+        let best =
+            || routes.best(routes.place_of(to), |_| true, |it| self.gateways.reach(it), || 0);
+        self.gateways.has_dead()
+            && best().and_then(Route::gateway).is_some_and(|it| self.gateways.is_dead(it))
     }
 
     /// Lets the learned route of a packet come into the processor's cache while the chain runs.
@@ -187,21 +223,26 @@ impl Vrf {
     /// other side has an equally long prefix.
     #[inline(always)]
     pub(in crate::router) fn leads_back(&self, place: Place, side: Side, to: &Address) -> bool {
-        let Some(back) = self.best_at(place, Scope::Side(side), to) else { return false };
-        let on = self.best_at(place, Scope::Side(side.opposite()), to);
-        on.is_none_or(|on| on.length < back.length)
+        let [back, on] = [side, side.opposite()].map(|it| Query::new(Scope::Side(it), to));
+        if !self.learns[side as usize] && self.fixed(place, back, |_| true).is_none() {
+            return false;
+        }
+        self.is_longer(place, back, on)
+    }
+
+    #[inline(never)]
+    fn is_longer(&self, place: Place, one: Query<'_>, other: Query<'_>) -> bool {
+        let one = one.beyond(self.best_at(place, other));
+        self.best_at(place, one).is_some_and(|it| it.length >= one.length_min)
     }
 
     /// Whether an attachment has a default route with a gateway that is not known to be dead.
     pub(super) fn has_default(&self, attachment: AttachmentId, like: &Address) -> bool {
         let default = self.best(Scope::Attachment(attachment), &unspecified_like(like).into());
         !self.interface(attachment).is_down
-            && default.is_some_and(|it| !self.gateways.is_dead(it.hop))
+            && default.is_some_and(|it| !self.gateways.is_dead(it.hop) && !it.hop.is_blackhole())
     }
 }
-
-/// The longest learned prefix leads only to attachments outside the scope.
-pub(in crate::router) struct OutOfScope;
 
 fn unspecified_like(address: &Address) -> IpAddr {
     match address.ipv4() {

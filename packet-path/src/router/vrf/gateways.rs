@@ -1,11 +1,11 @@
-//! The gateways of the routes and the BGP peers, and whether they answer.
+//! The next hops of static and learned routes and the BGP peers, and whether they answer.
 //!
 //! The router requests the address of each gateway at its start, and then regularly, also without
 //! traffic. A gateway is silent after a request has failed, and until its next message. It is *cut*
 //! while its link or its BFD session is down. Gateways with a static Ethernet address get no
 //! requests.
 
-use crate::router::layout::{self, GatewayStatus};
+use crate::router::layout::{GatewayStatus, Layout};
 use crate::router::neighbours::Station;
 use nearstate_store::Time;
 use std::sync::Arc;
@@ -14,6 +14,8 @@ use std::sync::Arc;
 pub(in crate::router) const FAILOVER_CHECK_MS: u64 = 1000;
 /// Interval between the checks of other gateways. Their result is only reported.
 pub(in crate::router) const CHECK_MS: u64 = 5000;
+/// Mean time between the checks of two learned next hops. An exchange has hundreds on one link.
+const LEARNED_CHECK_GAP_MS: u64 = 30;
 const NEVER: Time = Time(u64::MAX);
 
 /// What the router knows about a gateway, the best first.
@@ -60,26 +62,52 @@ pub(in crate::router) struct Gateways {
 }
 
 impl Gateways {
-    /// Watches the gateways of a layout, and keeps what is known about those that stay.
-    pub(in crate::router) fn adopt(&mut self, wanted: &[layout::Gateway]) {
-        let next = |wanted: &layout::Gateway| {
-            let known = self.find(wanted.station).filter(|known| known.check_at != NEVER);
-            let (reach, check_at) = match known {
-                _ if wanted.is_fixed => (Reach::Answers, NEVER),
+    /// Watches the gateways of a layout and learned next hops. Keeps what is known about them.
+    pub(in crate::router) fn adopt(&mut self, layout: &Layout, mut learned: Vec<Station>) {
+        let usual_ms = match learned.len() as u64 {
+            0 => CHECK_MS,
+            count => FAILOVER_CHECK_MS.max(count * LEARNED_CHECK_GAP_MS),
+        };
+        learned.extend(layout.gateways.iter().map(|it| it.station));
+        learned.sort_unstable();
+        learned.dedup();
+        let next = |station: Station| {
+            let configured = layout.gateway(station);
+            let known = self.find(station);
+            let (reach, check_at) = match known.filter(|known| known.check_at != NEVER) {
+                _ if layout.is_fixed(station) => (Reach::Answers, NEVER),
                 Some(known) => (known.reach, known.check_at),
                 None => (Reach::Unknown, Time(0)),
             };
+            let status = configured.map(|it| &it.status).or(known.map(|it| &it.status));
             Gateway {
-                station: wanted.station,
+                station,
                 reach,
-                is_cut: self.find(wanted.station).is_some_and(|known| known.is_cut),
-                interval_ms: if wanted.has_rival { FAILOVER_CHECK_MS } else { CHECK_MS },
+                is_cut: known.is_some_and(|known| known.is_cut),
+                interval_ms: match configured {
+                    Some(it) if it.has_rival => FAILOVER_CHECK_MS,
+                    Some(_) => usual_ms.min(CHECK_MS),
+                    None => usual_ms,
+                },
                 check_at,
-                status: wanted.status.clone(),
+                status: status.cloned().unwrap_or_default(),
             }
         };
-        self.all = wanted.iter().map(next).collect();
+        self.all = learned.into_iter().map(next).collect();
         self.plan();
+    }
+
+    pub(super) fn stations(&self) -> impl Iterator<Item = Station> {
+        self.all.iter().map(|one| one.station)
+    }
+
+    pub(super) fn silent(&self) -> impl Iterator<Item = Station> {
+        self.all.iter().filter(|one| one.reach == Reach::Silent).map(|one| one.station)
+    }
+
+    #[inline(always)]
+    pub(in crate::router) const fn has_dead(&self) -> bool {
+        self.has_dead
     }
 
     #[inline]
@@ -136,9 +164,10 @@ impl Gateways {
     }
 
     /// Takes over what the first router has reported, for a copy that hears no answers.
-    pub(in crate::router) fn believe_reports(&mut self) {
+    pub(in crate::router) fn believe_reports(&mut self, silent: &[Station]) {
         for gateway in &mut self.all {
-            gateway.reach = if gateway.status.is_silent() { Reach::Silent } else { Reach::Answers };
+            let is_silent = gateway.status.is_silent() || silent.contains(&gateway.station);
+            gateway.reach = if is_silent { Reach::Silent } else { Reach::Answers };
         }
         self.plan();
     }

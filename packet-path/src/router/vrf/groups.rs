@@ -59,7 +59,7 @@ impl Groups {
             let own = own.filter(is_v6).chain([link.shared_mac, link.node_mac].map(link_local));
             let group = |address: Address| neighbour::solicited_node(address.octets().into());
             let mut groups: Vec<_> = own.chain(external.iter().copied()).map(group).collect();
-            groups.extend(config.advertisements.as_ref().map(|_| ALL_ROUTERS));
+            groups.extend(attachment.advertisement.as_ref().map(|_| ALL_ROUTERS));
             groups.sort_unstable();
             groups.dedup();
             Some(Membership { groups, ..Membership::default() })

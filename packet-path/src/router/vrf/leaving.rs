@@ -31,7 +31,7 @@ impl Vrf {
         if self.is_external(&to) {
             return Err(self.reject_unserved(now, frame, pool));
         }
-        let Some(Choice { hop, .. }) = self.choose(frame.side, || source(&frame), &to) else {
+        let Some(Choice { hop, .. }) = self.choose(frame.side, &frame, &to) else {
             return Err(self.report_failure(
                 now,
                 frame,
@@ -53,7 +53,7 @@ impl Vrf {
     ) -> Left {
         let interface = self.interface(hop.attachment);
         let mtu = interface.longest_for(&frame);
-        let own_mac = interface.shared_mac;
+        let own_mac = interface.source_mac;
         if usize::from(frame.len) > IP_AT + mtu {
             return self.on_oversized(now, (frame, valid_until), hop, pool);
         }
@@ -90,7 +90,7 @@ impl Vrf {
             return true;
         }
         let (bytes, may_be_cut) = length(frame);
-        let choice = || self.choose(frame.side, || source(frame), &destination(frame));
+        let choice = || self.choose(frame.side, frame, &destination(frame));
         may_be_cut
             && choice()
                 .is_some_and(|it| bytes > self.interface(it.hop.attachment).longest_for(frame))
@@ -108,7 +108,7 @@ impl Vrf {
             return;
         }
         let from = source(frame);
-        let has_it = |other: &Interface| other.v4 == Some(from) || other.v6 == from;
+        let has_it = |other: &Interface| other.errors_v4 == Some(from) || other.errors_v6 == from;
         let is_of_tenant = self.has_tenants() && frame.mark().tenant != self.tenant;
         let is_foreign = is_of_tenant && !self.is_external(&from);
         if !is_foreign && !self.interfaces.iter().any(|it| it.id != leaving.id && has_it(it)) {
@@ -118,13 +118,13 @@ impl Vrf {
             EthernetFrame::new_unchecked(frame.as_slice()).ether_type() == ethernet::TYPE_IPV4;
         let bytes = &mut frame.as_mut_slice()[IP_AT..];
         if is_v4 {
-            if let Some(own) = leaving.v4.and_then(|own| own.ipv4()) {
+            if let Some(own) = leaving.errors_v4.and_then(|own| own.ipv4()) {
                 let mut packet = Ipv4Packet::new_unchecked(bytes);
                 packet.set_source(own);
                 packet.fill_checksum();
             }
         } else {
-            Ipv6Packet::new_unchecked(&mut *bytes).set_source(leaving.v6.octets().into());
+            Ipv6Packet::new_unchecked(&mut *bytes).set_source(leaving.errors_v6.octets().into());
             errors::fill_checksum_v6(bytes);
         }
     }

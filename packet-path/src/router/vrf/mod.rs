@@ -13,6 +13,7 @@ pub(super) mod choice;
 mod fragmentation;
 pub(super) mod gateways;
 pub(super) mod groups;
+mod learned;
 pub(super) mod leaving;
 mod one_side;
 pub(super) mod presence;
@@ -20,9 +21,11 @@ pub(super) mod refusals;
 pub mod report;
 pub(super) mod requests;
 pub(super) mod resolution;
+mod uplinks;
 pub(super) mod wire;
 
 use super::edge::{EdgeLink, Treatment};
+use super::election::Instances;
 use super::errors::ErrorLimit;
 use super::interface::Interface;
 use super::layout::Layout;
@@ -45,6 +48,7 @@ use presence::Presence;
 use requests::Requests;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use uplinks::Probes;
 
 /// Room that the router wants before it begins a step of a few frames.
 const STEP_FRAMES: usize = 4;
@@ -92,6 +96,10 @@ pub struct Vrf {
     /// Counts the changes of routes, preferred gateways and external addresses.
     pub(super) route_changes: u64,
     learned_changes: LearnedChanges,
+    /// The changes of the learned next hops that `gateways` has followed.
+    pub(super) watched_changes: Option<u64>,
+    pub(super) elections: Instances,
+    probes: Probes,
     pub(super) neighbours: Neighbours,
     pub(super) requests: Requests,
     /// Whether a packet has opened a request since the router has noted the deadline.
@@ -144,6 +152,9 @@ impl Vrf {
             probing: None,
             route_changes: 0,
             learned_changes: LearnedChanges::default(),
+            watched_changes: None,
+            elections: Instances::default(),
+            probes: Probes::default(),
             neighbours: Neighbours::with_room(seed, room),
             requests: Requests::with_room(seed, room),
             has_new_request: false,
@@ -244,6 +255,8 @@ impl Vrf {
             self.advertising.next_deadline(),
             self.announcing.or(self.probing).map(|_| Time(0)),
             self.peers_due(),
+            self.elections.next_deadline(),
+            self.probes.next_deadline(),
         ];
         due.into_iter().flatten().min()
     }
@@ -251,6 +264,8 @@ impl Vrf {
     /// Sends due reports, requests and advertisements, and drops packets with an unreachable next
     /// hop. [`Vrf::serve_peers`] comes first.
     pub(super) fn on_deadline(&mut self, now: Time, pool: &mut FramePool) {
+        self.serve_elections(now, pool);
+        self.probe_uplinks(now, pool);
         while self.has_room(pool)
             && let Some((attachment, reason)) = self.groups.next_due(now)
         {

@@ -5,7 +5,7 @@
 //! last. A node that cannot forward packets sends a request for the router's own address. If
 //! another node answers, the switch sends all frames to that node. The first node then answers no
 //! requests until it can forward again. If no node answers, or the other node stops answering, this
-//! node stays visible.
+//! node stays visible. With an election, the hellos of a fit node take the place of the answers.
 
 use crate::router::Vrf;
 
@@ -29,7 +29,7 @@ impl Presence {
     }
 
     /// Records that another node has sent a frame from the shared address.
-    pub(super) fn on_other_node(&mut self) {
+    pub(in crate::router) fn on_other_node(&mut self) {
         if *self != Self::Visible {
             *self = Self::Hidden;
         }

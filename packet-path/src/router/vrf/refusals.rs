@@ -9,26 +9,56 @@ use crate::packet::headers::mpls;
 use crate::packet::{self, Verify, reset};
 use crate::router::errors::{self, IcmpError};
 use crate::router::interface::Interface;
+use crate::router::layout::Attachment;
 use crate::router::{OUTPUT_MAX, Output, Vrf};
 use crate::verdict::DropReason;
+use nearstate_placement::Side;
 use nearstate_store::pools::spec::BLOCK_PORTS;
 use nearstate_store::{Address, Time};
 
 impl Vrf {
+    /// Chooses the source of each attachment's errors. Routers do not forward link-local ones, so
+    /// an unnumbered attachment borrows an address: outside, one that the provider routes.
+    pub(super) fn choose_error_sources(&mut self) {
+        for is_v4 in [true, false] {
+            let fits = |it: &Address| match it.ipv4() {
+                Some(four) => is_v4 && !four.is_link_local(),
+                None => !is_v4 && !crate::router::is_link_local(it),
+            };
+            let own_of = |it: &Attachment| {
+                it.config.addresses.iter().map(|own| own.address.into()).find(fits)
+            };
+            let any = self.layout.attachments().find_map(own_of);
+            let external =
+                self.external.iter().copied().find(|it| fits(it) && !self.sources.contains(it));
+            for attachment in self.layout.attachments() {
+                let it = &mut self.interfaces[usize::from(attachment.id.0)];
+                let wanted =
+                    attachment.config.icmp_sources.iter().map(|it| (*it).into()).find(fits);
+                let borrowed = external.filter(|_| it.side == Some(Side::Outside)).or(any);
+                match wanted.or(own_of(attachment)).or(borrowed).or(external) {
+                    source if is_v4 => it.errors_v4 = source.or(it.v4),
+                    source => it.errors_v6 = source.unwrap_or(it.v6),
+                }
+            }
+        }
+    }
+
     pub(super) fn write_error(&mut self, now: Time, frame: &mut Frame, error: IcmpError) -> bool {
         let interface = *self.interface_of(frame);
         let ether_type = EthernetFrame::new_unchecked(frame.as_slice()).ether_type();
         let bytes = &frame.as_slice()[IP_AT..];
         if ether_type == ethernet::TYPE_IPV4 {
             let to = Address::v4(Ipv4Packet::new_unchecked(bytes).source().octets());
-            let Some(from) = interface.v4 else { return false };
+            let Some(from) = interface.errors_v4 else { return false };
             // Many hosts share an external address, and each has its own port blocks.
             let is_shared = self.is_external(&to);
             let block = if is_shared { source_port(frame) / BLOCK_PORTS } else { 0 };
             self.error_limit.allows(now, &to, block) && errors::write_v4(frame, from, error)
         } else {
             let to = Address::from_octets(Ipv6Packet::new_unchecked(bytes).source().octets());
-            self.error_limit.allows(now, &to, 0) && errors::write_v6(frame, interface.v6, error)
+            self.error_limit.allows(now, &to, 0)
+                && errors::write_v6(frame, interface.errors_v6, error)
         }
     }
 

@@ -25,19 +25,22 @@ pub struct NamedRoute {
     pub attachment: String,
     /// `None` if the destination is on the link.
     pub via: Option<IpAddr>,
-    /// `up`, `idle`, `link-down`, `bfd-down` or `silent`.
+    /// `up`, `idle`, `link-down`, `bfd-down`, `silent`, `unresolved` or `blackhole`.
     pub state: &'static str,
 }
 
 impl NamedRoute {
     pub fn is_up(&self) -> bool {
-        self.state == UP
+        [UP, BLACKHOLE].contains(&self.state)
     }
 }
 
 impl fmt::Display for NamedRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { prefix, origin, attachment, via, .. } = self;
+        if self.state == BLACKHOLE {
+            return write!(f, "{prefix} ({origin}), a blackhole");
+        }
         write!(f, "{prefix} ({origin}) on the attachment {attachment}")?;
         via.map_or(Ok(()), |via| write!(f, ", next hop {via}"))
     }
@@ -51,15 +54,18 @@ pub struct FixedRoute {
 }
 
 const UP: &str = "up";
+const BLACKHOLE: &str = "blackhole";
 
 impl Vrf {
     /// Returns `up`, or why an attachment or a next hop on it carries nothing.
     pub fn state_of(&self, attachment: AttachmentId, via: Option<Address>) -> &'static str {
         let interface = self.interfaces.get(usize::from(attachment.0));
         let Some(interface) = interface.filter(|it| it.side.is_some()) else { return "idle" };
-        match via.and_then(|via| self.layout.gateway(Station::new(attachment, via))) {
+        let hop = via.map(|via| Station::new(attachment, via));
+        match hop.and_then(|hop| self.layout.gateway(hop)) {
+            _ if hop.is_some_and(Station::is_blackhole) => BLACKHOLE,
             _ if interface.is_down => "link-down",
-            Some(it) if it.status.is_silent() => "silent",
+            _ if hop.is_some_and(|hop| self.gateways.is_silent(hop)) => "silent",
             Some(it) if it.has_bfd && it.status.bfd() == BfdStanding::Down => "bfd-down",
             _ => UP,
         }
@@ -80,7 +86,7 @@ impl Vrf {
                 Origin::Learned => "learned",
             },
             attachment: self.layout.name_of(attachment).to_owned(),
-            via: via.map(|via| via.ip()),
+            via: via.map(|via| via.ip()).filter(|via| !via.is_unspecified()),
             state: self.state_of(attachment, via),
         }
     }
@@ -96,6 +102,15 @@ impl Vrf {
         self.name_route(prefix, Origin::Learned, via.attachment, Some(via.address))
     }
 
+    /// Does the same for a next hop that may be recursive. It has the state of the way to it.
+    pub fn name_path(&self, prefix: Prefix, via: nearstate_routing::Neighbour) -> NamedRoute {
+        let named = self.name_learned(prefix, via.into());
+        match self.hop_to(via) {
+            Some(hop) => NamedRoute { via: named.via, ..self.name_learned(prefix, hop) },
+            None => NamedRoute { state: "unresolved", ..named },
+        }
+    }
+
     /// Returns the connected and the static routes, ordered by prefix.
     pub fn fixed_routes(&self) -> Vec<FixedRoute> {
         // Routes compete only within a side and a zone, and each uplink has its own packets.
@@ -109,8 +124,11 @@ impl Vrf {
         for group in all.chunk_by(|one, other| one.to == other.to) {
             for route in group.iter().copied() {
                 let rivals = group.iter().copied().filter(|it| scope(it) == scope(route));
-                let is_first =
-                    rivals.min_by_key(|it| reach(it)).is_some_and(|it| core::ptr::eq(it, route));
+                let shares =
+                    |it: &Route| it.weight.min(route.weight) > 0 && reach(it) == reach(route);
+                let is_first = rivals
+                    .min_by_key(|it| reach(it))
+                    .is_some_and(|it| core::ptr::eq(it, route) || shares(it));
                 let origin = if route.via.is_some() { Origin::Static } else { Origin::Connected };
                 found.push(FixedRoute {
                     route: self.name_route(route.to, origin, route.attachment, route.via),
@@ -138,7 +156,7 @@ impl Vrf {
     /// Returns the route of an IP packet that leaves the chain.
     pub(crate) fn route_of(&self, frame: &Frame) -> Option<NamedRoute> {
         let to = destination(frame);
-        self.name_choice(&to, self.choose(frame.side, || source(frame), &to)?)
+        self.name_choice(&to, self.choose(frame.side, frame, &to)?)
     }
 
     /// Adds at most `limit` neighbours to a list that has room for them, the gateways first.

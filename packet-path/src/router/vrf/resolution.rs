@@ -23,10 +23,10 @@ use crate::router::errors::IcmpError;
 use crate::router::interface::Interface;
 use crate::router::layout::Conflict;
 use crate::router::neighbours::{Lookup, RETRY_MS, Station};
-use crate::router::{OUTPUT_MAX, Output, Role, Vrf, destination, is_link_local, messages, source};
+use crate::router::{OUTPUT_MAX, Output, Role, Vrf, destination, is_link_local, messages};
 use crate::verdict::DropReason;
-use nearstate_store::Time;
 use nearstate_store::limits::PORT_HOLD_DOWN_MS;
+use nearstate_store::{Address, Time};
 
 /// Longest time between a packet's verdict and its departure, if it waits for its next hop.
 pub(in crate::router) const WAIT_MS: u64 = RESOLUTION_MS + RETRY_MS;
@@ -124,7 +124,7 @@ impl Vrf {
         }
         while let Some(station) = self.gateways.next_due(now) {
             if !self.is_standby {
-                self.requests.open(now, Target { station, is_gateway: true });
+                self.requests.open(now, self.target(station));
             }
         }
         self.send_requests(now, REQUESTS_AT_ONCE, pool);
@@ -178,7 +178,7 @@ impl Vrf {
         // A frame from the shared address draws a switch's traffic to this node. So the node sends
         // it only if the link may need that.
         let stays_own = interface.is_node_mac_delivered || self.presence.is_hidden();
-        let source = if stays_own { interface.node_mac } else { shared };
+        let source = if stays_own { interface.node_mac } else { interface.source_mac };
         let own = self.layout.routes.own_address_towards(hop).or(interface.v4);
         let own = own.and_then(|own| own.ipv4());
         let ends = own.zip(address.ipv4());
@@ -190,7 +190,10 @@ impl Vrf {
         let Some(mut frame) = self.take_frame(attachment, pool) else { return };
         match ends {
             Some((own, wanted)) => {
-                messages::write_arp_request(&mut frame, source, (own, shared), wanted, to);
+                // On a point-to-point link the address may be the node's alone.
+                let entry = self.layout.own(&Address::v4(own.octets())).filter(|it| it.is_of_node);
+                let mac = entry.map_or(shared, |it| it.mac);
+                messages::write_arp_request(&mut frame, source, (own, mac), wanted, to);
             }
             None => messages::write_request(&mut frame, shared, shared, address, to),
         }
@@ -212,7 +215,9 @@ impl Vrf {
             }
             return;
         }
-        if mac.is_group() || !self.may_be_neighbour(station) {
+        // A packet to the shared address would return to the cluster.
+        let is_cluster = mac == self.interface(station.attachment).shared_mac;
+        if mac.is_group() || is_cluster || !self.may_be_neighbour(station) {
             return;
         }
         let is_needed = self.requests.is_open(station) || self.is_gateway(station);
@@ -262,7 +267,7 @@ impl Vrf {
         if mpls::is_labelled(frame) {
             return None;
         }
-        let hop = self.choose(frame.side, || source(frame), &destination(frame))?.hop;
+        let hop = self.choose(frame.side, frame, &destination(frame))?.hop;
         let fits = usize::from(frame.len) <= IP_AT + self.interface(hop.attachment).mtu;
         self.neighbours.last_mac(hop).filter(|_| hop != old && fits).map(|mac| (hop, mac))
     }
@@ -271,7 +276,7 @@ impl Vrf {
     fn send_waiting(&mut self, mut packet: Waiting, hop: Station, mac: MacAddress) {
         crate::router::write_macs(
             &mut packet.frame,
-            self.interface(hop.attachment).shared_mac,
+            self.interface(hop.attachment).source_mac,
             mac,
         );
         self.direct(&mut packet.frame, hop.attachment);

@@ -46,9 +46,7 @@ impl Restatement {
     pub(super) fn begin(state: &State, changes: &mut Vec<Change>) -> Self {
         let State { tables, sessions, bfd, .. } = state;
         changes.push(Change::Core(tables.plan.core.clone()));
-        changes.extend(
-            tables.plan.tables.iter().map(|(id, it)| Change::Table(*id, Some(it.clone().into()))),
-        );
+        changes.extend(tables.plan.tables.iter().map(|(id, it)| Change::of_table(*id, it)));
         changes.extend(tables.sources.iter().map(|(id, it)| Change::Source(*id, Some(it.source))));
         let special = tables.sources.iter().filter(|it| it.1.exceptions != Default::default());
         changes.extend(special.map(|(id, it)| Change::Exceptions(*id, it.exceptions)));

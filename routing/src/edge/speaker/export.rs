@@ -4,11 +4,11 @@ use super::import::{EdgeExchange, Places};
 use crate::bgp::{self, Attributes, Export, NextHop, Route};
 use crate::config::PeerConfig;
 use crate::edge::change::{Cursor, PeerId, RouteScope, Walk};
-use crate::edge::plan::{CorePlan, PeerPlan};
+use crate::edge::plan::{CorePlan, PeerOptions, PeerPlan};
 use crate::edge::tables::{Origin, Path, Place, Table, Tables, UnicastNews, VpnNews};
 use crate::names::{Distinguisher, Label, TableId};
 use crate::neighbour::Family;
-use crate::policy::accepts;
+use crate::policy::{Actions, NO_ACTIONS, accepts, decide};
 use crate::rib::{Key, after};
 use crate::speaker::Agreement;
 use ipnet::IpNet;
@@ -203,15 +203,21 @@ impl<'a> Exporter<'a> {
     }
 
     /// Tells whether the rules of BGP let the peer have a path of its table.
-    fn may_have(&self, path: Path) -> bool {
+    fn may_have(&self, prefix: IpNet, path: Path) -> bool {
         let set = &self.tables.paths.sets[path.set];
         let is_internal = self.agreement.dialect.is_internal;
         let is_echo = match set.origin {
             Origin::Session { peer, is_internal: is_from_inside, .. } => {
                 let is_of_table = set.scope == RouteScope::Unicast && set.home == self.id;
-                is_of_table && (peer == self.plan.address || (is_internal && is_from_inside))
+                let leads_back = [peer, set.via].contains(&self.plan.address);
+                is_of_table && (leads_back || (is_internal && is_from_inside))
             }
-            Origin::Settings { .. } => false,
+            Origin::Settings { .. } => {
+                let PeerOptions { returning, foreign, .. } = &self.plan.options;
+                set.home == self.id
+                    && (returning.contains(&prefix)
+                        || foreign.iter().any(|it| it.contains(&prefix)))
+            }
         };
         set.is_exported() && !is_echo && set.attributes.may_go_to(is_internal)
     }
@@ -226,7 +232,7 @@ impl<'a> Exporter<'a> {
         let best = is_allowed.then(|| self.tables.best(self.id, prefix)).flatten();
         let sender = news.was_from.and_then(|source| self.tables.sources.get(&source));
         let was_own = sender.is_some_and(|it| it.source.peer == self.config.neighbour.into());
-        match best.filter(|path| self.may_have(*path)) {
+        match best.filter(|path| self.may_have(prefix, *path)) {
             Some(path) => batch.announce(family, Some(path.set), prefix.into()),
             None if news.was_exported && !was_own && (is_allowed || repairs) => {
                 batch.withdraw(family, prefix.into());
@@ -264,7 +270,7 @@ impl<'a> Exporter<'a> {
         }
     }
 
-    fn export_of(&self, Group { family, set }: Group) -> Option<Export> {
+    fn export_of(&self, Group { family, set }: Group, actions: &Actions) -> Option<Export> {
         let Agreement { dialect, has_extended_next_hop, .. } = self.agreement;
         let set = set.map(|set| &self.tables.paths.sets[set]);
         let mut attributes = set.map_or_else(Attributes::default, |set| set.attributes.clone());
@@ -272,8 +278,11 @@ impl<'a> Exporter<'a> {
             set.filter(|_| family.is_vpn()).and_then(|set| self.tables.plan.tables.get(&set.home));
         attributes
             .set_targets(home.and_then(|plan| plan.vpn.as_ref()).map_or(&[], |vpn| &vpn.export));
+        if set.is_none_or(|set| set.origin.peer().is_none()) {
+            attributes.local_preference = self.plan.local_preference;
+        }
         if self.plan.overrides_as && !dialect.is_internal {
-            attributes.path.replace(self.plan.asn, self.core.asn);
+            attributes.path.replace(self.plan.asn, self.config.local_as.unwrap_or(self.core.asn));
         }
         let hop = match family {
             Family::Vpnv4 | Family::Vpnv6 => {
@@ -283,27 +292,48 @@ impl<'a> Exporter<'a> {
             _ => NextHop::own(self.config, family, has_extended_next_hop)?,
         };
         Some(Export::of(
-            &attributes.for_peer(self.core.asn, self.config, dialect),
+            &attributes.for_peer(self.core.asn, self.config, dialect, actions),
             dialect,
             family,
             hop,
         ))
     }
 
+    /// Sorts the routes of a group by their actions. `None` has those that a condition refuses.
+    fn by_actions(
+        &self,
+        group: Group,
+        routes: Vec<Route>,
+    ) -> BTreeMap<Option<&Actions>, Vec<Route>> {
+        let own = Attributes::default();
+        let attributes = group.set.map_or(&own, |set| &self.tables.paths.sets[set].attributes);
+        let mut sorted = BTreeMap::<_, Vec<_>>::new();
+        for route in routes {
+            let actions = decide(&self.plan.announce, route.prefix, attributes);
+            let is_fixed = group.set.is_none() && route.prefix.prefix_len() == 0;
+            sorted.entry(actions.or(is_fixed.then_some(&NO_ACTIONS))).or_default().push(route);
+        }
+        sorted
+    }
+
     /// All prefixes of a batch have their present state, so the order of its messages is free.
     pub(super) fn write(&self, mut batch: Batch) -> Written {
         let mut written = Written::default();
         for (group, routes) in batch.announced {
-            let example = routes.first().map(|route| route.prefix);
-            match self.export_of(group).map(|export| export.announcements(&routes)) {
-                Some(Some(messages)) => {
-                    written.messages.extend(messages);
-                    continue;
+            for (actions, routes) in self.by_actions(group, routes) {
+                let example = routes.first().map(|route| route.prefix);
+                let export = actions.map(|actions| self.export_of(group, actions));
+                match export.map(|it| it.map(|export| export.announcements(&routes))) {
+                    Some(Some(Some(messages))) => {
+                        written.messages.extend(messages);
+                        continue;
+                    }
+                    Some(Some(None)) => written.too_long = example,
+                    Some(None) => written.without_hop = example,
+                    None => {}
                 }
-                Some(None) => written.too_long = example,
-                None => written.without_hop = example,
+                batch.withdrawn.entry(group.family).or_default().extend(routes);
             }
-            batch.withdrawn.entry(group.family).or_default().extend(routes);
         }
         for (family, routes) in &batch.withdrawn {
             written.messages.extend(bgp::withdrawals(*family, routes));

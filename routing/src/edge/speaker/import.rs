@@ -1,16 +1,16 @@
 //! What a session of an edge does with the messages of its peer: it drafts changes for the log.
 
-use crate::bgp::{Attributes, Exceptions, NextHop, Notification, Prefixes, Restart, Route};
+use crate::bgp::{Attributes, Exceptions, NextHop, Notification, Prefixes, Reach, Restart, Route};
 use crate::config::PeerConfig;
 use crate::edge::change::{
     Announcement, Change, Debts, EXCEPTIONS_LEVEL, Established, PeerId, RouteScope, Source,
     SourceId, Walk,
 };
 use crate::names::{Label, RouteTarget};
-use crate::neighbour::{Families, Family, is_host, is_link_local};
-use crate::policy::accepts;
+use crate::neighbour::{BLACKHOLE, Families, Family, is_host, is_link_local};
+use crate::policy::{Actions, accepts, decide};
 use crate::report::Count;
-use crate::speaker::{Agreement, Ending, Exchange, Journal, read_update};
+use crate::speaker::{Agreement, Ending, Exchange, Heard, Journal, read_update};
 use crate::time::Instant;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +18,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 const OFF_LINK: &str = "the edge ignores routes with a next hop that is off the peer's link or its \
                         own: let the peer name itself as their next hop";
+const STACKED: &str = "the edge ignores routes with more than one label: let the peer send one";
 const NO_EDGE: &str = "the edge ignores VPN routes that lack a label or the IPv4 address of \
                        another edge: for IPv6 routes let that edge use ::ffff:A.B.C.D as next hop";
 
@@ -101,8 +102,25 @@ fn usable(hop: NextHop, family: Family, config: &PeerConfig, own: Ipv4Addr) -> O
     // A link-local address names no attachment, but can only be the peer's.
     let via =
         if via.is_unspecified() || is_link_local(via) { config.neighbour.address } else { via };
-    let is_on_link = config.on_link.iter().any(|network| network.contains(&via));
-    (is_on_link && is_host(via) && !config.own_addresses.contains(&via)).then_some(via)
+    let beyond = config.beyond_link.iter().filter(|_| !family.has_labels());
+    let has_way = config.on_link.iter().chain(beyond).any(|network| network.contains(&via));
+    (has_way && is_host(via) && via != own && !config.own_addresses.contains(&via)).then_some(via)
+}
+
+/// Returns the next hop of an accepted route. `hop` is that of its update, if that is usable.
+fn via_of(
+    route: &Route,
+    family: Family,
+    hop: Option<IpAddr>,
+    actions: &Actions,
+) -> Result<IpAddr, Count> {
+    let via = match family {
+        Family::Vpnv4 | Family::Vpnv6 => hop.filter(|_| route.label >= Some(Label::FIRST)),
+        Family::Ipv4Labelled => route.label.and(hop),
+        _ if actions.is_blackhole => Some(BLACKHOLE),
+        _ => hop,
+    };
+    via.ok_or(Count::RoutesUnusable)
 }
 
 impl Draft {
@@ -116,8 +134,18 @@ impl Draft {
     }
 
     fn withdraw_all(&mut self, source: SourceId, prefixes: Prefixes<'_>, config: &PeerConfig) {
-        for route in prefixes.routes().filter(|route| accepts(&config.accept, route.prefix)) {
-            self.withdraw(source, scope_of(prefixes.family, &route), route.prefix);
+        prefixes.routes().for_each(|it| self.withdraw_route(source, prefixes.family, &it, config));
+    }
+
+    fn withdraw_route(
+        &mut self,
+        source: SourceId,
+        family: Family,
+        route: &Route,
+        config: &PeerConfig,
+    ) {
+        if accepts(&config.accept, route.prefix) {
+            self.withdraw(source, scope_of(family, route), route.prefix);
         }
     }
 }
@@ -141,44 +169,48 @@ impl EdgeExchange {
         at.is_none_or(|at| self.debts.ends_heard & 1 << at != 0)
     }
 
-    /// Drafts the routes that the filter accepts. Returns the numbers of the others.
+    /// Drafts the routes that the filter accepts. Returns one that lacks a next hop or a label.
     fn announce(
         &self,
-        (prefixes, via): (Prefixes<'_>, IpAddr),
+        reach: &Reach<'_>,
         attributes: &Attributes,
         config: &PeerConfig,
+        journal: &mut Journal,
         draft: &mut Draft,
-    ) -> Refused {
+    ) -> Option<IpNet> {
         let source = self.established.source;
-        let family = prefixes.family;
-        let known = draft.changes.len();
-        let mut refused = Refused::default();
-        for route in prefixes.routes() {
+        let family = reach.prefixes.family;
+        let hop = usable(reach.next_hop, family, config, draft.address);
+        let mut last_actions = None;
+        let mut unusable = None;
+        for route @ Route { prefix, label, .. } in reach.prefixes.routes() {
             let scope = scope_of(family, &route);
-            let Route { prefix, label, .. } = route;
-            if !accepts(&config.accept, prefix) {
-                refused.filtered += 1;
-            } else if family.is_vpn() && label < Some(Label::FIRST) {
-                refused.unusable += 1;
-                draft.withdraw(source, scope, prefix);
-            } else if let [.., Change::Announce(last)] = &mut draft.changes[known..]
+            let verdict = decide(&config.accept, prefix, attributes).ok_or(Count::RoutesFiltered);
+            let verdict = verdict.and_then(|it| Ok((it, via_of(&route, family, hop, it)?)));
+            let heard = Heard { via: reach.next_hop.address, attributes };
+            journal.note_route(prefix, verdict.err(), heard);
+            let Ok((actions, via)) = verdict.inspect_err(|why| journal.add(*why, 1)) else {
+                unusable = unusable.or((verdict == Err(Count::RoutesUnusable)).then_some(prefix));
+                draft.withdraw_route(source, family, &route, config);
+                continue;
+            };
+            if last_actions.replace(actions) == Some(actions)
+                && let Some(Change::Announce(last)) = draft.changes.last_mut()
                 && last.scope == scope
             {
                 last.routes.push((prefix, label));
-            } else {
-                let mut attributes = attributes.clone();
-                let routes = vec![(prefix, label)];
-                attributes.local_preference =
-                    config.local_preference.or(attributes.local_preference);
-                if !family.is_vpn() {
-                    // A customer must not choose the VPNs that get its routes.
-                    attributes.set_targets(&[]);
-                }
-                let routes = Announcement { source, scope, via, attributes, routes };
-                draft.changes.push(Change::Announce(Box::new(routes)));
+                continue;
             }
+            let mut attributes = actions.on_import(attributes, config.local_preference);
+            if !family.is_vpn() {
+                // A customer must not choose the VPNs that get its routes.
+                attributes.set_targets(&[]);
+            }
+            let routes =
+                Announcement { source, scope, via, attributes, routes: vec![(prefix, label)] };
+            draft.changes.push(Change::Announce(Box::new(routes)));
         }
-        refused
+        unusable
     }
 
     /// Tells whether the routes stay on both sides after this end (RFC 4724, 8538).
@@ -206,12 +238,6 @@ fn take_exceptions(Agreement { restart, families, .. }: &mut Agreement) -> Excep
         Families::with(|it| restart.forwards && all.contains(it) && families.contains(&it))
     };
     Exceptions { unlisted: agreed(unlisted), lost: agreed(lost) }
-}
-
-#[derive(Default)]
-struct Refused {
-    filtered: u64,
-    unusable: u64,
 }
 
 impl Exchange for EdgeExchange {
@@ -282,32 +308,33 @@ impl Exchange for EdgeExchange {
         for prefixes in update.withdrawn.iter().filter(|it| families.contains(&it.family)) {
             shared.routes.withdraw_all(source, *prefixes, config);
         }
-        let is_loop = update.attributes.path.contains(shared.asn)
+        let is_loop = config.is_loop(shared.asn, &update.attributes)
             || update.originator == Some(shared.router_id);
         let draft = &mut shared.routes;
         let is_imported = update.attributes.targets().iter().any(|it| draft.imported.contains(it));
         for reach in update.reached.iter().filter(|it| families.contains(&it.prefixes.family)) {
             let prefixes = reach.prefixes;
             let family = reach.prefixes.family;
-            let count = || prefixes.iter().count() as u64;
-            let via = usable(reach.next_hop, family, config, draft.address);
-            let is_wanted = is_imported || !family.is_vpn();
-            let refused = match via.filter(|_| is_wanted && !is_loop) {
-                Some(via) => self.announce((prefixes, via), &update.attributes, config, draft),
-                None => {
-                    draft.withdraw_all(source, prefixes, config);
-                    journal.add(Count::RoutesLooped, if is_loop { count() } else { 0 });
-                    let others = if is_loop { 0 } else { count() };
-                    let unusable = if is_wanted { others } else { 0 };
-                    Refused { filtered: others - unusable, unusable }
-                }
-            };
-            journal.add(Count::RoutesFiltered, refused.filtered);
-            journal.add(Count::RoutesUnusable, refused.unusable);
-            let example =
-                prefixes.iter().find(|it| refused.unusable > 0 && accepts(&config.accept, *it));
-            if let Some(prefix) = example {
-                let text = if family.is_vpn() { NO_EDGE } else { OFF_LINK };
+            if is_loop || family.is_vpn() && !is_imported {
+                draft.withdraw_all(source, prefixes, config);
+                let why = if is_loop { Count::RoutesLooped } else { Count::RoutesFiltered };
+                journal.add(why, prefixes.iter().count() as u64);
+                // The routes of other edges' VPNs would fill the list.
+                let heard = Heard { via: reach.next_hop.address, attributes: &update.attributes };
+                prefixes
+                    .iter()
+                    .filter(|_| is_loop)
+                    .for_each(|it| journal.note_route(it, Some(why), heard));
+            } else if let Some(prefix) =
+                self.announce(reach, &update.attributes, config, journal, draft)
+            {
+                let text = match family {
+                    _ if family.has_labels() && prefixes.routes().any(|it| it.label.is_none()) => {
+                        STACKED
+                    }
+                    Family::Vpnv4 | Family::Vpnv6 => NO_EDGE,
+                    _ => OFF_LINK,
+                };
                 let example = format!("{prefix} via {}", reach.next_hop.address);
                 journal.report_routes(&mut shared.events, text.to_owned(), Some(example));
             }
@@ -327,7 +354,7 @@ impl Exchange for EdgeExchange {
         ending.notification().map(|it| if is_hard { it.hardened() } else { it })
     }
 
-    fn end(self, ending: &Ending, shared: &mut Shared) {
+    fn end(self, _: Instant, ending: &Ending, _: &mut Journal, shared: &mut Shared) {
         let aftermath = match (self.is_graceful(ending), self.is_confirmed) {
             (false, _) => Aftermath::Removal,
             (true, true) => Aftermath::PeerRestart,

@@ -25,7 +25,7 @@ use crate::config::Md5Key;
 use crate::names::TableId;
 use crate::neighbour::{LinkId, Neighbour};
 use crate::random::Random;
-use crate::report::{Event, PeerReport};
+use crate::report::{Event, PeerReport, RefusedRoute, RouteQuery};
 use crate::speaker::{Peer, Peers, Stage};
 use crate::tcp::Segment;
 use crate::time::Instant;
@@ -35,7 +35,7 @@ use import::{Draft, EdgeExchange};
 use liveness::{Liveness, Turn};
 use settings::Hashes;
 use stale::Stale;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 use updates::Backlog;
@@ -71,6 +71,8 @@ pub(super) struct Orders {
     pub(super) log_bytes_min: u64,
     /// The level of the cluster. It tells which changes all nodes can read.
     pub(super) level: u32,
+    /// The peers that an operator wants no session with.
+    pub(super) shut: BTreeSet<Neighbour>,
 }
 
 pub(super) struct Sealed {
@@ -179,6 +181,7 @@ impl Speaker {
     pub(super) fn poll(&mut self, now: Instant, state: &State, orders: &Orders) {
         self.peers.shared.routes.now_s = orders.epoch_s + now.since(Instant::PAST).as_secs();
         self.peers.shared.routes.level = orders.level;
+        self.is_stirred |= self.peers.set_shut(now, &orders.shut);
         let is_new = now.since(self.began_at) < CONFIRM_TIME;
         self.liveness.poll(now, |id, turn| {
             // A peer that has given up during an outage may have a new session before BFD tells.
@@ -190,6 +193,16 @@ impl Speaker {
         });
         self.peers.poll(now);
         self.is_stirred |= self.liveness.changes(&state.bfd).next().is_some();
+    }
+
+    /// Ends a peer's session, so that a new one begins. Returns whether the peer exists.
+    pub(super) fn clear(&mut self, now: Instant, peer: PeerId) -> bool {
+        self.is_stirred = true;
+        self.peers.clear(now, peer.into())
+    }
+
+    pub(super) fn refused(&self, table: TableId, query: &RouteQuery) -> Vec<RefusedRoute> {
+        self.peers.refused(Some(LinkId(table.0)), query)
     }
 
     /// Returns when [`Self::seal`] is due.
@@ -324,6 +337,7 @@ impl Change {
             self,
             Self::Core(_)
                 | Self::Table(..)
+                | Self::TableWithOptions(..)
                 | Self::Source(..)
                 | Self::Announce(_)
                 | Self::Withdraw(..)
@@ -337,5 +351,5 @@ fn plan_changes(old: &Plan, new: &Plan, changes: &mut Vec<Change>) {
     changes.extend(gone.map(|id| Change::Table(*id, None)));
     changes.extend((old.core != new.core).then(|| Change::Core(new.core.clone())));
     let changed = new.tables.iter().filter(|(id, plan)| old.tables.get(id) != Some(plan));
-    changes.extend(changed.map(|(id, plan)| Change::Table(*id, Some(plan.clone().into()))));
+    changes.extend(changed.map(|(id, plan)| Change::of_table(*id, plan)));
 }

@@ -2,7 +2,7 @@
 
 use crate::config::{Md5Key, PeerConfig, SpeakerConfig};
 use crate::edge::change::{PeerId, hash_of};
-use crate::edge::plan::{CorePlan, PeerPlan, Plan, TablePlan};
+use crate::edge::plan::{CorePlan, PeerOptions, PeerPlan, Plan, TablePlan};
 use crate::neighbour::is_link_local;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -19,6 +19,21 @@ pub(super) struct Hashes {
     pub(super) import: u64,
     /// After a change the peer must get its routes again.
     pub(super) export: u64,
+}
+
+impl Hashes {
+    /// Without options the hashes stay those of release 0.3.0, so an upgrade keeps its sessions.
+    fn with(self, options: &PeerOptions) -> Self {
+        fn mix<T: Default + PartialEq + serde::Serialize>(hash: u64, more: T) -> u64 {
+            if more == T::default() { hash } else { hash_of(&(hash, more)) }
+        }
+        let PeerOptions { allowas_in, local_as, link, returning, foreign, beyond_link } = options;
+        Self {
+            identity: mix(self.identity, *local_as),
+            import: mix(self.import, (*allowas_in, &beyond_link[..])),
+            export: mix(self.export, [&link[..], returning, foreign]),
+        }
+    }
 }
 
 fn all_peers(plan: &Plan) -> impl Iterator<Item = (PeerId, &TablePlan, &PeerPlan)> {
@@ -46,9 +61,10 @@ pub(super) fn hashes(plan: &Plan) -> BTreeMap<PeerId, Hashes> {
         let hashes = Hashes {
             identity: hash_of(&(own, peer.asn, peer.local, families, peer.key_file.is_some())),
             import: hash_of(&(&peer.accept, peer.local_preference, links, imports)),
-            export: hash_of(&(filters, &peer.communities, peer.prepend, peer.med, links)),
+            export: hash_of(&(filters, &peer.communities, peer.prepend, peer.med, links))
+                ^ peer.local_preference.map_or(0, |it| hash_of(&it)),
         };
-        (id, hashes)
+        (id, hashes.with(&peer.options))
     };
     all_peers(plan).map(hashes).collect()
 }
@@ -60,7 +76,10 @@ pub(super) fn config(plan: &Plan, keys: &Keys, no_key: &Md5Key) -> SpeakerConfig
     };
     let peer = |(id, table, peer): (PeerId, &TablePlan, &PeerPlan)| {
         let mut config = PeerConfig::new(id.into(), peer.asn, peer.local);
-        set_next_hops(&mut config, table);
+        let PeerOptions { allowas_in, local_as, link, beyond_link, .. } = peer.options.clone();
+        let on_link = if link.is_empty() { table.networks.clone() } else { link };
+        let own = table.addresses.iter().filter(|own| on_link.iter().any(|it| it.contains(*own)));
+        set_next_hops(&mut config, &on_link, &Vec::from_iter(own.copied()));
         PeerConfig {
             families: peer.families.clone(),
             key: peer.key_file.as_ref().map(|file| keys.get(file).unwrap_or(no_key).clone()),
@@ -75,7 +94,10 @@ pub(super) fn config(plan: &Plan, keys: &Keys, no_key: &Md5Key) -> SpeakerConfig
             local_preference: peer.local_preference,
             accept: peer.accept.clone(),
             prefixes_max: peer.prefixes_max,
-            on_link: table.networks.clone(),
+            on_link,
+            beyond_link,
+            allowas_in,
+            local_as,
             own_addresses: table.addresses.clone(),
             ..config
         }
@@ -85,17 +107,16 @@ pub(super) fn config(plan: &Plan, keys: &Keys, no_key: &Md5Key) -> SpeakerConfig
 
 /// In the family that the session does not use, the next hop is the own address that the settings
 /// list nearest to the session's. They list the addresses of one attachment together.
-fn set_next_hops(config: &mut PeerConfig, table: &TablePlan) {
+fn set_next_hops(config: &mut PeerConfig, networks: &[ipnet::IpNet], addresses: &[IpAddr]) {
     let is_on_link = |own: &&IpAddr| {
         let is_shared =
             |it: &ipnet::IpNet| it.contains(*own) && it.contains(&config.neighbour.address);
-        table.networks.iter().any(is_shared)
+        networks.iter().any(is_shared)
     };
-    let is_listed = table.addresses.contains(&config.local);
-    let near =
-        table.addresses.iter().find(is_on_link).filter(|_| !is_listed).unwrap_or(&config.local);
-    let at = table.addresses.iter().position(|own| own == near).unwrap_or(0);
-    let others = table.addresses.iter().enumerate();
+    let is_listed = addresses.contains(&config.local);
+    let near = addresses.iter().find(is_on_link).filter(|_| !is_listed).unwrap_or(&config.local);
+    let at = addresses.iter().position(|own| own == near).unwrap_or(0);
+    let others = addresses.iter().enumerate();
     let others = others.filter(|(_, own)| own.is_ipv4() != near.is_ipv4() && !is_link_local(**own));
     // An attachment usually lists its IPv4 address first.
     let is_behind = |other: usize| (other > at) != near.is_ipv4();

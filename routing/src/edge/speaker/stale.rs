@@ -5,13 +5,10 @@ use super::purge::Purge;
 use crate::edge::change::{Change, PeerId, SourceId};
 use crate::edge::tables::{Counted, Tables};
 use crate::neighbour::{Families, Family};
-use crate::speaker::Peers;
+use crate::speaker::{Peers, REFILL_TIME};
 use crate::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// The longest wait for the End-of-RIB markers of the next session.
-const REFILL_TIME: Duration = Duration::from_secs(360);
 
 #[derive(Default)]
 pub(super) struct Stale {

@@ -18,7 +18,7 @@ use crate::bgp::Exceptions;
 use crate::fib::FibWriter;
 use crate::names::{Distinguisher, RouteTarget, TableId};
 use crate::policy::accepts;
-use crate::rib::{Key, Prefixes};
+use crate::rib::{Key, Prefixes, add_to};
 use ipnet::IpNet;
 use paths::{Choice, Giver, Paths};
 use std::collections::{BTreeMap, VecDeque};
@@ -79,15 +79,6 @@ pub(super) struct Counted {
     /// Whether it has had a route beyond its limit, which no table took.
     pub(super) is_over: bool,
     pub(super) exceptions: Exceptions,
-}
-
-/// Changes a count. The map keeps none that is 0.
-fn add_to<K: Copy + Ord>(counts: &mut BTreeMap<K, u64>, key: K, change: i64) {
-    let count = counts.entry(key).or_default();
-    *count = count.saturating_add_signed(change);
-    if *count == 0 {
-        counts.remove(&key);
-    }
 }
 
 pub(super) struct Tables {

@@ -88,6 +88,7 @@ fn plan(edge: u8) -> Plan {
 
 fn node(plan: &Plan, seed: u64) -> Edge {
     let mut edge = Edge::new(seed);
+    edge.set_level(3);
     edge.set_plan(Some(plan.clone()));
     edge.set_keys([(KEY_FILE.to_owned(), key())].into());
     edge.set_log_bytes_min(8 << 10);

@@ -198,3 +198,39 @@ fn the_log_of_a_removed_edge_forgets_its_routes() {
     world.run_ms(8000);
     assert!(bytes < 200 && world.end() == end, "{bytes} {end} {}", world.end());
 }
+
+#[test]
+fn rules_and_options_of_a_peer_hold_through_a_takeover() {
+    let mut world = World::new(1);
+    world.offer(RED, prefixes(0..3));
+    world.offer_far(RED, prefixes(8..9));
+    world.change_table(RED, |red| {
+        let peer = &mut red.peers[0];
+        peer.accept = list("deny 20.0.0.0/24 path 65101,20.0.1.0/24 set blackhole");
+        peer.accept.extend(list("all set community graceful-shutdown"));
+        peer.announce = list("deny 10.2.0.0/24 path ^$,20.0.8.0/24 set prepend 1,all");
+        peer.options.returning = list("10.1.0.0/24");
+        peer.options.link = list("10.1.0.0/24");
+    });
+    assert_eq!(world.speaker().refused(RED, &RouteQuery::new(9)).len(), 1);
+    world.kill(0);
+    world.speakers.insert(1);
+    world.run_ms(2000);
+    assert_eq!((world.nodes[0].plan(), world.sessions_of_peers()), (&world.plan, vec![1; 3]));
+    assert_eq!(
+        ["20.0.0.1", "20.0.1.1"].map(|to| way(&world.nodes[0], RED, to)),
+        [None, Some(Way::Neighbour(crate::BLACKHOLE))]
+    );
+    let drained = paths(&world.far, RED).into_iter().find(|it| it.prefix == "20.0.2.0/24");
+    assert_eq!(drained.unwrap().local_preference, 0);
+    let got = world.sites[&RED].routes(&RouteQuery::new(9));
+    assert!(
+        got.iter().map(|it| (&*it.prefix, &*it.as_path)).eq([("20.0.8.0/24", "65000 65000")]),
+        "{got:?}"
+    );
+
+    world.nodes[1].set_shut([Neighbour { link: LinkId(RED.0), address: ip("10.1.0.2") }].into());
+    assert!(world.nodes[1].clear(world.now, BLUE, ip("10.1.0.2")));
+    world.run_ms(3000);
+    assert_eq!(world.sessions_of_peers(), [1, 0, 2]);
+}

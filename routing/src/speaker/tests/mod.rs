@@ -1,6 +1,8 @@
 //! Speakers on a simulated link that can lose, repeat and reorder packets.
 
 mod collisions;
+mod policies;
+mod restarts;
 mod routes;
 mod scripted;
 mod sessions;

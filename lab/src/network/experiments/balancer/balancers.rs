@@ -13,7 +13,7 @@ const RETRIES: u32 = 2;
 
 /// Starts a system. A cluster has all its replicas afterwards.
 pub(super) fn start(site: &Site<'_>, system: System) -> Result<Vec<Daemon>, LabError> {
-    if system == System::Cluster { start_nodes(site) } else { start_pair(site) }
+    if system == System::Cluster { start_nodes(site, &services()) } else { start_pair(site) }
 }
 
 fn hex(text: &str) -> String {
@@ -37,22 +37,30 @@ fn start_pair(site: &Site<'_>) -> Result<Vec<Daemon>, LabError> {
         SERVICES.map(service).concat()
     );
     site.write("haproxy.cfg", &haproxy)?;
-    let mut daemons = Vec::new();
-    for (host, priority) in BALANCERS.into_iter().zip([200, 199]) {
-        let text = format!(
-            "vrrp_instance service {{\n interface eth0\n virtual_router_id 51\n \
-             priority {priority}\n advert_int 1\n virtual_ipaddress {{\n  {SERVICE}/24\n }}\n}}\n"
-        );
-        site.write(&format!("{host}.conf"), &text)?;
-        let file = format!("{}/{host}", site.directory());
-        let words = format!("keepalived -nlP -f {file}.conf -p {file}.pid -r {file}.vrrp.pid");
-        daemons.push(site.start(host, &format!("keepalived-{host}"), &words)?);
+    let mut daemons = start_keepalived(site, "advert_int 1")?;
+    for host in BALANCERS.into_iter().take(daemons.len()) {
         daemons.push(site.start(host, &format!("haproxy-{host}"), "haproxy -db -f haproxy.cfg")?);
     }
     Ok(daemons)
 }
 
-fn node_file(site: &Site<'_>, node: u16) -> String {
+/// Lets the first two hosts share the service's address, with these lines for the timing.
+pub(super) fn start_keepalived(site: &Site<'_>, timing: &str) -> Result<Vec<Daemon>, LabError> {
+    let mut daemons = Vec::new();
+    for (host, priority) in BALANCERS.into_iter().zip([200, 199]) {
+        let text = format!(
+            "vrrp_instance service {{\n interface eth0\n virtual_router_id 51\n \
+             priority {priority}\n {timing}\n virtual_ipaddress {{\n  {SERVICE}/24\n }}\n}}\n"
+        );
+        site.write(&format!("{host}.conf"), &text)?;
+        let file = format!("{}/{host}", site.directory());
+        let words = format!("keepalived -nlP -f {file}.conf -p {file}.pid -r {file}.vrrp.pid");
+        daemons.push(site.start(host, &format!("keepalived-{host}"), &words)?);
+    }
+    Ok(daemons)
+}
+
+fn services() -> String {
     let service = |Question { port, send, good, .. }| {
         format!(
             "[[chain.load_balancer.service]]\nprotocol = 'tcp'\naddress = '{SERVICE}:{port}'\n\
@@ -64,6 +72,10 @@ fn node_file(site: &Site<'_>, node: u16) -> String {
             hex(good),
         )
     };
+    SERVICES.map(service).concat()
+}
+
+fn node_file(site: &Site<'_>, node: u16, services: &str) -> String {
     let files = site.directory();
     let start = if node == 1 { "form.shards = 3" } else { "join.seeds = ['10.0.0.11:7001']" };
     format!(
@@ -73,15 +85,15 @@ fn node_file(site: &Site<'_>, node: u16) -> String {
          timing = {{ election-min-ms = 100, election-max-ms = 150 }}\n\
          port = {{ kind = 'auto', inside = 'eth0' }}\n\
          router.inside.addresses = ['10.0.0.81/24']\n[chain]\nfunctions = ['load-balancer']\n{}",
-        SERVICES.map(service).concat()
+        services
     )
 }
 
-fn start_nodes(site: &Site<'_>) -> Result<Vec<Daemon>, LabError> {
+pub(super) fn start_nodes(site: &Site<'_>, services: &str) -> Result<Vec<Daemon>, LabError> {
     site.run(BALANCERS[0], "nearstate key key")?;
     let mut daemons = Vec::new();
     for (host, node) in BALANCERS.into_iter().zip(1..) {
-        site.write(&format!("{host}.toml"), &node_file(site, node))?;
+        site.write(&format!("{host}.toml"), &node_file(site, node, services))?;
         let words = format!("nearstate node --config {host}.toml");
         daemons.push(site.start(host, &host.to_string(), &words)?);
     }

@@ -7,6 +7,7 @@ mod clients;
 mod report;
 mod servers;
 mod site;
+pub(super) mod switch;
 
 use super::Options;
 use crate::network::error::LabError;

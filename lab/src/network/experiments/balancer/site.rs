@@ -6,7 +6,7 @@ use crate::network::namespaces::{Lab, expect};
 use crate::network::system_under_test::Daemon;
 use std::process::Command;
 
-const SWITCH: Host = Host::Added("lan");
+pub(super) const SWITCH: Host = Host::Added("lan");
 pub(super) const USER: Host = Host::Added("user");
 pub(super) const SERVERS: Host = Host::Added("backends");
 /// They have the addresses 10.0.0.11 to 10.0.0.13.
@@ -73,6 +73,11 @@ impl<'a> Site<'a> {
 
     /// Takes link and processes from the host to which the switch sends the service's frames.
     pub(super) fn lose_active_host(&self) -> Result<(), LabError> {
+        self.lab.end_all_at(self.unplug_active_host()?)
+    }
+
+    /// Takes only the link, and returns that host.
+    pub(super) fn unplug_active_host(&self) -> Result<Host, LabError> {
         let neighbour = self.run(USER, &format!("ip neigh show {SERVICE}"))?;
         let mac = neighbour.split(' ').nth(4).unwrap_or_default();
         let entry = self.run(SWITCH, &format!("bridge fdb get {mac} br switch"))?;
@@ -80,7 +85,7 @@ impl<'a> Site<'a> {
         let active =
             active.ok_or_else(|| LabError::Failed(format!("no host is active: {entry}")))?;
         self.lab.ip(SWITCH, &format!("link set {active} down\n"))?;
-        self.lab.end_all_at(active)
+        Ok(active)
     }
 }
 

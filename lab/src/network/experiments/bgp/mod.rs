@@ -8,6 +8,7 @@ pub(super) mod nodes;
 mod report;
 pub(super) mod segments;
 pub(super) mod table;
+mod unnumbered;
 
 use super::Options;
 use crate::network::address_plan::{Host, SERVER_V6};
@@ -37,6 +38,13 @@ const STREAM_RATE: u32 = 2_000;
 const CALM: Duration = Duration::from_secs(2);
 /// A cluster needs a majority while one node is gone.
 const HOSTS_MIN: u16 = 3;
+
+/// How the hosts are attached to each router.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Links {
+    Shared,
+    Unnumbered,
+}
 
 /// What happens to the hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -76,18 +84,20 @@ struct Row {
     bird_gone: Vec<Duration>,
 }
 
-pub(super) fn run(lab: &Lab, options: &Options) -> Result<LabReport, LabError> {
+pub(super) fn run(lab: &Lab, options: &Options, links: Links) -> Result<LabReport, LabError> {
     check_hosts(lab)?;
     let server = WebServer::start(lab, u64::from(DOWNLOADS.size_kb) * 1000)?;
     let _link = SlowLink::set(lab, DOWNLOADS)?;
     let mut rows = Vec::new();
     for routers in [[Brand::Frr, Brand::Bird], [Brand::Bird, Brand::Frr]] {
-        let round = Round { lab, routers, rounds: options.rounds.count, checksum: server.checksum };
+        let round =
+            Round { lab, links, routers, rounds: options.rounds.count, checksum: server.checksum };
         let found = round.run();
         lab.clear()?;
         rows.extend(found?);
     }
-    Ok(report::of(&rows))
+    let name = if links == Links::Shared { "bgp" } else { "bgp-unnumbered" };
+    Ok(LabReport { name, ..report::of(&rows) })
 }
 
 pub(super) fn check_hosts(lab: &Lab) -> Result<(), LabError> {
@@ -98,6 +108,7 @@ pub(super) fn check_hosts(lab: &Lab) -> Result<(), LabError> {
 /// All steps between two routers.
 struct Round<'a> {
     lab: &'a Lab,
+    links: Links,
     routers: [Brand; 2],
     /// How often a host is killed, and stopped.
     rounds: u32,
@@ -109,15 +120,23 @@ impl Round<'_> {
         let Self { lab, routers, .. } = *self;
         let mut daemons = Vec::new();
         for (segment, brand) in SEGMENTS.iter().zip(routers) {
-            segment.create(lab)?;
-            daemons.extend(brand.start(lab, segment)?);
+            daemons.extend(match self.links {
+                Links::Shared => segment.create(lab).and_then(|()| brand.start(lab, segment))?,
+                Links::Unnumbered => segment
+                    .prepare(lab)
+                    .and_then(|()| unnumbered::start_router(lab, brand, segment))?,
+            });
         }
         let name = format!("{} inside, {} outside", routers[0].name(), routers[1].name());
         eprintln!("{name}: BIRD on the hosts ...");
         let of_bird: Result<Vec<_>, _> = Step::ALL.iter().map(|it| self.harm_bird(*it)).collect();
         let of_bird = of_bird?;
         let mut nodes = Nodes::new(lab)?;
-        let bgp = nodes::sessions_with_routers(lab)?;
+        nodes.links = self.links;
+        let bgp = match self.links {
+            Links::Shared => nodes::sessions_with_routers(lab)?,
+            Links::Unnumbered => unnumbered::router_of_nodes(),
+        };
         (1..lab.config.nodes).try_for_each(|host| nodes.start(host, &bgp))?;
         until_next_hops(lab, lab.config.nodes - 1)?;
         wait_for_ping(lab, System::Cluster)?;
@@ -146,7 +165,9 @@ impl Round<'_> {
     fn harm_bird(&self, step: Step) -> Result<Vec<Duration>, LabError> {
         let lab = self.lab;
         let last = self.lab.config.nodes;
-        let Some(signal) = step.signal() else { return Ok(Vec::new()) };
+        let Some(signal) = step.signal().filter(|_| self.links == Links::Shared) else {
+            return Ok(Vec::new());
+        };
         let others: Result<Vec<_>, _> =
             (1..last).map(|it| daemons::start_bird_host(lab, it)).collect();
         let others = others?;

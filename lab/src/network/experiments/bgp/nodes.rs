@@ -49,6 +49,7 @@ pub(crate) struct Nodes<'a> {
     pub(crate) running: BTreeMap<u16, Daemon>,
     /// Number of starts so far.
     starts: u32,
+    pub(super) links: super::Links,
 }
 
 pub(crate) fn program() -> Result<PathBuf, LabError> {
@@ -89,6 +90,7 @@ impl<'a> Nodes<'a> {
             directory: cluster::fresh_directory(lab)?,
             running: BTreeMap::new(),
             starts: 0,
+            links: super::Links::Shared,
         })
     }
 
@@ -141,9 +143,10 @@ impl<'a> Nodes<'a> {
         Metrics::read(host)
     }
 
-    /// Waits until all four BFD sessions of a node are up. Routers notice its end only then.
+    /// Waits until all BFD sessions of a node are up. Routers notice its end only then.
     pub(crate) fn until_watched(&self, host: u16) -> Result<(), LabError> {
-        until("BFD", || Ok(self.metrics(host)?.sum("nearstate_bfd_up") == 4))
+        let sessions = if self.links == super::Links::Shared { 4 } else { 2 };
+        until("BFD", || Ok(self.metrics(host)?.sum("nearstate_bfd_up") == sessions))
     }
 
     fn configuration(&self, host: u16) -> String {
@@ -165,7 +168,7 @@ impl<'a> Nodes<'a> {
             key.display(),
             cluster::port_and_chain(&self.lab.config),
         );
-        for segment in &SEGMENTS {
+        for segment in SEGMENTS.iter().filter(|_| self.links == super::Links::Shared) {
             let side = segment.side;
             let shared = segment.networks(1);
             let own = segment.of_host(host);

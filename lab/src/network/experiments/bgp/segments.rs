@@ -75,13 +75,20 @@ impl Segment {
         self.addresses(10 + host)
     }
 
-    /// Joins the router's cables, and removes the routes of earlier experiments.
-    pub(crate) fn create(&self, lab: &Lab) -> Result<(), LabError> {
+    /// Removes the routes of earlier experiments, and sets the hosts' interfaces up.
+    pub(super) fn prepare(&self, lab: &Lab) -> Result<(), LabError> {
         for (destination, _) in steering::towards(self.router) {
             // A new lab has no such route.
             let _ = lab.ip(self.router, &format!("route del {destination}\n"));
         }
         lab.nft(self.router, &steering::rules(self.router, Middle::Segment(&[])))?;
+        (1..=lab.config.nodes)
+            .try_for_each(|it| lab.ip(Host::Node(it), &format!("link set {} up\n", self.side)))
+    }
+
+    /// Does the same, and joins the router's cables.
+    pub(crate) fn create(&self, lab: &Lab) -> Result<(), LabError> {
+        self.prepare(lab)?;
         let [v4, v6] = self.networks(254);
         let mut lines = format!(
             "link add name segment type bridge\nlink set segment up\n\
@@ -89,7 +96,6 @@ impl Segment {
         );
         for host in 1..=lab.config.nodes {
             let _ = writeln!(lines, "link set n{host} master segment");
-            lab.ip(Host::Node(host), &format!("link set {} up\n", self.side))?;
         }
         lab.ip(self.router, &lines)
     }
@@ -99,7 +105,12 @@ impl Segment {
         let namespace = lab.namespace(self.router);
         let routes = expect(Command::new("ip").args(["-n", &namespace, "route", "show"]))?;
         let routes = String::from_utf8_lossy(&routes.stdout);
-        let is_used = |host: &u16| routes.contains(&format!("via {} ", self.of_host(*host)[0]));
+        let is_used = |host: &u16| {
+            let is_unnumbered =
+                |it: &str| it.contains("via inet6") && it.contains(&format!("dev n{host} "));
+            routes.contains(&format!("via {} ", self.of_host(*host)[0]))
+                || routes.lines().any(is_unnumbered)
+        };
         Ok((1..=lab.config.nodes).filter(is_used).collect())
     }
 }

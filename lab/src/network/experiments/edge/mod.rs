@@ -8,7 +8,6 @@ mod messages;
 pub(super) mod nonstop;
 mod provider;
 mod routers;
-mod sheet;
 pub(super) mod speed;
 pub(super) mod vpn;
 mod witness;

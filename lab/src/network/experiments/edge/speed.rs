@@ -7,7 +7,6 @@
 use super::commands::{Edge, PREFIXES, Site};
 use super::fabric::TO_FAR;
 use super::messages::{self, KEEPALIVE, Key, Voice};
-use super::sheet::Sheet;
 use super::{MILLION, TIMEOUT};
 use crate::network::address_plan::{Host, SERVER};
 use crate::network::config::PortKind;
@@ -16,6 +15,7 @@ use crate::network::experiments::Options;
 use crate::network::experiments::bgp::nodes::Nodes;
 use crate::network::experiments::bgp::segments::{NODES_AS, SEGMENTS};
 use crate::network::experiments::bgp::table;
+use crate::network::experiments::sheet::Sheet;
 use crate::network::experiments::speed::datagrams::{Window, pace};
 use crate::network::experiments::speed::meter;
 use crate::network::link_counter::LinkCounter;

@@ -4,6 +4,7 @@
 //! hosts for segments.
 
 mod connection;
+mod dead_uplinks;
 pub(crate) mod lost;
 mod lost_forwards;
 
@@ -118,5 +119,14 @@ async fn end_at_owner(state: &NodeState, shard: ShardId, keys: BTreeSet<Key>) {
         if !has_answered {
             return;
         }
+    }
+}
+
+/// Ends the flows that have lost their backend, forward or uplink, for as long as the node runs.
+pub(crate) async fn run(state: &NodeState) {
+    tokio::select! {
+        biased;
+        () = lost::run(state) => {}
+        () = dead_uplinks::run(state) => {}
     }
 }

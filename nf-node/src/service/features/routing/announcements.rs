@@ -29,6 +29,7 @@ pub(crate) async fn run(state: &NodeState) {
             stock.set_services(served.default.services(), &verdicts);
             routing.set_stock(stock.clone());
         }
+        routing.learn_unnumbered_peers().await;
         faults.follow(boot_now(), &routing.layout(), &served.default.chain.topology());
         is_new = tokio::select! {
             Ok(()) = records.changed() => true,

@@ -1,9 +1,9 @@
 //! Answers the questions about routes, neighbours and BGP sessions.
 
 use crate::config::router::side_name;
-use crate::frame::AttachmentId;
 use crate::packet::prefix::Prefix;
 use crate::pipe::Stages as _;
+use crate::router::election::Electorate;
 use crate::router::layout::{Attachment, Layout, UNTAGGED};
 use crate::router::neighbours::{KnownNeighbour, Station};
 use crate::router::vrf::Vrf;
@@ -13,11 +13,17 @@ use crate::service::messages::routing_state::{
     ANNOUNCED_MAX, AttachmentRow, BgpState, Destination, NeighbourRow, PEERS_MAX, PeerRow,
     ROWS_MAX, RouteRow, RoutingQuestion, RoutingState, Standing, printable, query,
 };
-use crate::service::routing::Routing;
+use crate::service::routing::{BgpStatus, Routing};
 use crate::service::state::node_state::NodeState;
 use nearstate_routing::edge::{PathReport, TableId};
-use nearstate_routing::{PeerReport, RouteReport};
+use nearstate_routing::{
+    BLACKHOLE, LinkId, Neighbour, PeerReport, RefusedRoute, RouteQuery, RouteReport,
+};
 use nearstate_store::TenantId;
+
+/// Most withheld prefixes that an answer names for one peer.
+const WITHHELD_MAX: usize = 4;
+const NO_ROUTER: &str = "no router is known on the link: let it send IPv6 router advertisements";
 
 pub(super) async fn answer(
     state: &NodeState,
@@ -52,12 +58,7 @@ pub(super) async fn answer(
             let paths = state.edge.paths(table, query(to, limit + 1)).await;
             let router = router()?;
             answer.routes = routes(&router, to, &learned);
-            add_edge_routes(
-                &mut answer.routes,
-                router.layout(),
-                to,
-                paths.as_deref().unwrap_or(&[]),
-            );
+            add_edge_routes(&mut answer.routes, &router, to, paths.as_deref().unwrap_or(&[]));
             answer.is_cut = cut(&mut answer.routes, limit) || paths.is_none();
         }
         RoutingQuestion::Neighbours { limit } | RoutingQuestion::TenantNeighbours { limit, .. } => {
@@ -74,6 +75,11 @@ pub(super) async fn answer(
                 router.layout().attachments().map(|it| attachment(&router, it)).collect();
             answer.is_cut = cut(&mut known, limit) | cut(&mut answer.attachments, ROWS_MAX);
             answer.neighbours = known.iter().map(|it| neighbour(&router, it)).collect();
+        }
+        RoutingQuestion::RefusedRoutes { id, to, limit } => {
+            let limit = limit.min(ROWS_MAX);
+            answer.routes = refused(state, routing, TableId(id), query(to, limit + 1)).await;
+            answer.is_cut = cut(&mut answer.routes, limit);
         }
         RoutingQuestion::Standing {} => answer.standing = Some(standing(state, routing)),
         RoutingQuestion::Bgp {} => {
@@ -102,6 +108,7 @@ fn standing(state: &NodeState, routing: &Routing) -> Standing {
             .bgp()
             .is_some_and(|it| it.router_id.is_some() && it.obstacle.is_none()),
         lacking: layout.lacking(&state.served().default.chain.topology()),
+        silent: routing.silent_hops(),
         bfd: layout.bfd_ends(),
         connected: map.members.iter().map(|it| it.id).filter(is_connected).map(|id| id.0).collect(),
     }
@@ -127,15 +134,50 @@ async fn learned(
     routing.ask_speaker(move |worker| worker.speaker.routes(&query)).await
 }
 
+/// Returns the routes that the node's own speaker has refused, and those of the edge.
+async fn refused(
+    state: &NodeState,
+    routing: &Routing,
+    table: TableId,
+    query: RouteQuery,
+) -> Vec<RouteRow> {
+    let row = |it: &RefusedRoute, attachment: &str| RouteRow {
+        prefix: it.prefix.to_string(),
+        origin: "learned".to_owned(),
+        attachment: attachment.to_owned(),
+        via: Some(it.via),
+        state: "refused".to_owned(),
+        is_used: false,
+        as_path: Some(printable(&it.as_path)),
+        refusal: Some(printable(&format!("from {}: {}", it.peer.address, it.reason))),
+    };
+    let layout = routing.layout();
+    let mut rows = Vec::new();
+    if table == TableId::OWN {
+        let query = query.clone();
+        let own = routing.ask_speaker(move |it| it.speaker.refused(&query)).await;
+        rows.extend(
+            own.iter()
+                .flatten()
+                .map(|it| row(it, layout.name_of(Station::from(it.peer).attachment))),
+        );
+    }
+    if let Some(thread) = state.edge.thread.get() {
+        let of_edge = thread.ask(move |it| it.edge.refused(table, &query)).await;
+        rows.extend(of_edge.iter().flatten().map(|it| row(it, "")));
+    }
+    rows
+}
+
 /// Adds the routes that the sessions of the edge have learned.
 fn add_edge_routes(
     rows: &mut Vec<RouteRow>,
-    layout: &Layout,
+    router: &Vrf,
     to: Option<Destination>,
     paths: &[PathReport],
 ) {
     let own = rows.len();
-    rows.extend(paths.iter().filter(|path| path.kind != "own").map(|path| edge_row(layout, path)));
+    rows.extend(paths.iter().filter(|path| path.kind != "own").map(|path| edge_row(router, path)));
     if let Some(Destination::Address(_)) = to {
         // The longest prefix wins, and of equal ones that of the node's own routes.
         let length = |at: &usize| rows[*at].prefix.parse().map_or(0, |it: Prefix| it.length());
@@ -148,19 +190,24 @@ fn add_edge_routes(
 }
 
 /// A route to another edge or another table has no attachment.
-fn edge_row(layout: &Layout, path: &PathReport) -> RouteRow {
-    let neighbour = path.via.filter(|_| path.kind == "peer").map(Into::into);
-    let has_neighbour = |it: &&Attachment| {
-        neighbour.is_some_and(|via| it.config.addresses.iter().any(|own| own.network.holds(&via)))
+fn edge_row(router: &Vrf, path: &PathReport) -> RouteRow {
+    let neighbour = path.via.filter(|_| path.kind == "peer");
+    let hop = neighbour.and_then(|via| router.hop_of_edge_to(via));
+    let state = match hop {
+        Some(hop) => router.state_of(hop.attachment, Some(hop.address)),
+        None if neighbour.is_some() => "unresolved",
+        None if path.is_unreachable => "silent",
+        None => "up",
     };
     RouteRow {
         prefix: path.prefix.clone(),
         origin: "learned".to_owned(),
-        attachment: layout.attachments().find(has_neighbour).map_or("", |it| &it.name).to_owned(),
-        via: path.via,
-        state: if path.is_unreachable { "silent" } else { "up" }.to_owned(),
-        is_used: path.is_best && !path.is_unreachable,
+        attachment: hop.map_or("", |it| router.layout().name_of(it.attachment)).to_owned(),
+        via: path.via.filter(|via| *via != BLACKHOLE),
+        state: state.to_owned(),
+        is_used: path.is_best && ["up", "blackhole"].contains(&state),
         as_path: Some(printable(&path.as_path)),
+        refusal: None,
     }
 }
 
@@ -173,6 +220,7 @@ fn route_row(route: &NamedRoute, is_used: bool, as_path: Option<&str>) -> RouteR
         state: route.state.to_owned(),
         is_used,
         as_path: as_path.map(printable),
+        refusal: None,
     }
 }
 
@@ -195,8 +243,8 @@ fn routes(router: &Vrf, to: Option<Destination>, learned: &[RouteReport]) -> Vec
     let mut fixed = router.fixed_routes();
     fixed.retain(|it| selects(to, it.route.prefix));
     let name = |path: &RouteReport| {
-        let via = Station::new(AttachmentId(path.link), path.via.into());
-        Some(router.name_learned(path.prefix.parse().ok()?, via))
+        let via = Neighbour { link: LinkId(path.link), address: path.via };
+        Some(router.name_path(path.prefix.parse().ok()?, via))
     };
     let learned: Vec<_> = learned.iter().filter_map(|path| Some((name(path)?, path))).collect();
     let mut rows = Vec::new();
@@ -216,7 +264,10 @@ fn routes(router: &Vrf, to: Option<Destination>, learned: &[RouteReport]) -> Vec
             .attachments()
             .flat_map(|it| &it.config.addresses)
             .any(|it| it.network.length() <= route.prefix.length() && it.network.holds(&first));
-        let is_used = path.is_best && route.is_up() && !is_on_link && !fixed.iter().any(wins);
+        // The paths of a prefix come in their order, and a dead one leaves its place to the next.
+        let first_alive = learned.iter().find(|(it, _)| it.prefix == route.prefix && it.is_up());
+        let is_best = path.is_best || first_alive.is_some_and(|(_, it)| it == path);
+        let is_used = is_best && route.is_up() && !is_on_link && !fixed.iter().any(wins);
         rows.push(route_row(route, is_used, Some(&path.as_path)));
     }
     if let Some(Destination::Address(address)) = to {
@@ -242,6 +293,8 @@ fn attachment(router: &Vrf, attachment: &Attachment) -> AttachmentRow {
         vlan: (*vlan != UNTAGGED).then_some(*vlan),
         mtu: router.interface(*id).mtu,
         state: router.state_of(*id, None).to_owned(),
+        role: (router.layout().board.election.electorate() != Electorate::None)
+            .then(|| router.interface(*id).duty.name().to_owned()),
     }
 }
 
@@ -264,8 +317,11 @@ fn neighbour(router: &Vrf, known: &KnownNeighbour) -> NeighbourRow {
     }
 }
 
-fn peer(layout: &Layout, peer: &PeerReport) -> PeerRow {
-    let station = Station::new(AttachmentId(peer.link), peer.address.into());
+fn peer(layout: &Layout, status: &BgpStatus, peer: &PeerReport) -> PeerRow {
+    let neighbour = Neighbour { link: LinkId(peer.link), address: peer.address };
+    let station = Station::from(neighbour);
+    let withheld = status.unserved.get(&neighbour).into_iter().flatten().take(WITHHELD_MAX);
+    let is_sought = !neighbour.link.is_far() && layout.gateway(station).is_none();
     PeerRow {
         attachment: layout.name_of(station.attachment).to_owned(),
         address: peer.address,
@@ -276,7 +332,8 @@ fn peer(layout: &Layout, peer: &PeerReport) -> PeerRow {
         accepted: peer.accepted,
         announced: peer.announced.len() as u64,
         first_announced: peer.announced.iter().take(ANNOUNCED_MAX).cloned().collect(),
-        last_error: peer.last_error.as_deref().map(printable),
+        withheld: withheld.map(|(prefix, why)| format!("{prefix}: {why}")).collect(),
+        last_error: peer.last_error.as_deref().or(is_sought.then_some(NO_ROUTER)).map(printable),
         counts: peer.counts.clone().into_iter().filter(|(_, count)| *count > 0).collect(),
     }
 }
@@ -290,6 +347,6 @@ pub(crate) fn bgp(routing: &Routing) -> Option<BgpState> {
         router_id: status.router_id?,
         obstacle: status.obstacle.map(|obstacle| obstacle.to_string()),
         routes: status.routes,
-        peers: status.peers.iter().map(|it| peer(&layout, it)).collect(),
+        peers: status.peers.iter().map(|it| peer(&layout, &status, it)).collect(),
     })
 }

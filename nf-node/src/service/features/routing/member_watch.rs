@@ -1,4 +1,6 @@
-//! Compares this node's routing with that of the other members, for two decisions.
+//! Compares this node's routing with that of the other members, for three decisions.
+//!
+//! An uplink or a next hop counts as dead for the cluster only if no member reaches it.
 //!
 //! A node that lacks an attachment which another one has withdraws its routes. If all lack it, they
 //! go on, because the other attachments still work.
@@ -12,7 +14,7 @@
 use crate::pipe::Stages as _;
 use crate::router::peers::BfdEnds;
 use crate::service::messages::routing_state::{RoutingQuestion, RoutingState, Standing};
-use crate::service::routing::Routing;
+use crate::service::routing::{Outages, Routing};
 use crate::service::state::node_state::NodeState;
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -40,6 +42,26 @@ type Standings = BTreeMap<NodeId, Standing>;
 fn is_outdone(lacking: &BTreeSet<String>, others: &Standings) -> bool {
     let lacks_less = |it: &Standing| it.lacking.is_subset(lacking) && it.lacking != *lacking;
     others.values().any(|other| other.is_announcing && lacks_less(other))
+}
+
+/// Returns what neither this node nor any member that has answered reaches.
+fn common_outages(mut lacking: BTreeSet<String>, routing: &Routing, others: &Standings) -> Outages {
+    let mut hops = routing.silent_hops();
+    for other in others.values() {
+        lacking.retain(|name| other.lacking.contains(name));
+        for (tenant, all) in &mut hops {
+            all.retain(|hop| other.silent.get(tenant).is_some_and(|it| it.contains(hop)));
+        }
+    }
+    Outages { attachments: lacking, hops }
+}
+
+fn needs_standings(state: &NodeState, routing: &Routing) -> bool {
+    let uplinks = state.served().default.chain.topology().uplinks;
+    routing.bgp().is_some()
+        || routing.layout().gateways.iter().any(|it| it.has_bfd)
+        || uplinks.iter().any(|it| it.is_down() && it.terms.end_after_s.is_some())
+        || state.edge.thread.get().is_some() && !routing.silent_hops().is_empty()
 }
 
 /// Returns the only member that reports a dead one. With a second packet, BIRD misses the first.
@@ -93,7 +115,7 @@ async fn report_if_dead(state: &NodeState, routing: &Routing, node: NodeId, ends
     }
 }
 
-/// Watches the other members while this node has BGP or BFD. Never ends.
+/// Watches the other members while a decision depends on them. Never ends.
 pub(crate) async fn run(state: &NodeState, store: &Store) {
     let Some(routing) = state.routing() else { return core::future::pending().await };
     let mut connections = store.connection_changes();
@@ -109,12 +131,15 @@ pub(crate) async fn run(state: &NodeState, store: &Store) {
                 // The answers must be younger than a fault, which may have hit all nodes.
                 let lacking = routing.layout().lacking(&state.served().default.chain.topology());
                 let lasting = &core::mem::replace(&mut lacked, lacking) & &lacked;
-                if routing.layout().gateways.iter().any(|it| it.is_peer || it.has_bfd) {
+                if needs_standings(state, routing) {
                     questions.push(async move { (lasting, ask_members(state).await) });
+                } else {
+                    routing.outages.send_replace(Outages::default());
                 }
             }
             Some((lasting, answers)) = questions.next() => {
                 routing.layout().board.set_outdone(is_outdone(&lasting, &answers));
+                routing.outages.send_replace(common_outages(lasting, routing, &answers));
                 known.extend(answers);
             }
             Some(()) = reports.next() => {}

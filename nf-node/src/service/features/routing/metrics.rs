@@ -2,6 +2,7 @@
 
 use super::answers;
 use crate::pipe::Stages as _;
+use crate::router::election::Duty;
 use crate::router::layout::BfdStanding;
 use crate::service::messages::routing_state::BgpState;
 use crate::service::scrape::{Scrape, families};
@@ -12,7 +13,11 @@ use nearstate_routing::PEER_COUNTS;
 families! {
     /// Whether the attachment carries packets: its link is up, and the chain has its zone.
     AttachmentUp: Gauge "nearstate_attachment_up" ["attachment", "zone"],
-    /// Whether the uplink has a default route that works. If not, new mappings of NATs avoid it.
+    /// Whether the node sends from the shared Ethernet address there. On a switch only one does.
+    AttachmentActive: Gauge "nearstate_attachment_active" ["attachment"],
+    /// Times that the node has taken the shared Ethernet address of an interface over from another.
+    Takeovers: Counter "nearstate_address_takeovers_total" [],
+    /// Whether the uplink's default route and probes work. If not, new mappings of NATs avoid it.
     UplinkUp: Gauge "nearstate_uplink_up" ["attachment"],
     /// Messages in which another station has claimed one of the `node-addresses`.
     AddressConflicts: Counter "nearstate_address_conflicts_total" [],
@@ -34,6 +39,8 @@ families! {
     BgpAccepted: Gauge "nearstate_bgp_accepted_routes" ["attachment", "peer"],
     /// Prefixes that the node announces to the peer.
     BgpAnnounced: Gauge "nearstate_bgp_announced_prefixes" ["attachment", "peer"],
+    /// Whether the node holds prefixes back from the peer, because it cannot serve them.
+    BgpWithheld: Gauge "nearstate_bgp_withholding" ["attachment", "peer"],
     /// Sessions, updates and faults of a BGP peer, such as sessions-established or wrong-key.
     BgpEvents: Counter "nearstate_bgp_peer_events_total" ["attachment", "peer", "event"],
 }
@@ -45,7 +52,10 @@ pub(super) fn add_to(scrape: &mut Scrape, state: &NodeState) {
     for it in layout.attachments() {
         let is_up = !layout.board.link(it.link).is_down && topology.side_of(&it.zone).is_some();
         scrape.add(Family::AttachmentUp, &[&it.name, &it.zone], is_up.into());
+        let is_active = is_up && layout.board.election.duty(it.wire()) == Duty::Active;
+        scrape.add(Family::AttachmentActive, &[&it.name], is_active.into());
     }
+    scrape.add(Family::Takeovers, &[], layout.board.election.takeovers());
     for uplink in topology.uplinks.iter() {
         scrape.add(Family::UplinkUp, &[&uplink.attachment], (!uplink.is_down()).into());
     }
@@ -76,6 +86,7 @@ fn add_bgp(scrape: &mut Scrape, bgp: &BgpState) {
         scrape.add(Family::BgpSessionUp, &labels, peer.is_established().into());
         scrape.add(Family::BgpAccepted, &labels, peer.accepted);
         scrape.add(Family::BgpAnnounced, &labels, peer.announced);
+        scrape.add(Family::BgpWithheld, &labels, (!peer.withheld.is_empty()).into());
         for event in PEER_COUNTS {
             let count = peer.counts.get(*event).copied().unwrap_or(0);
             scrape.add(Family::BgpEvents, &[&peer.attachment, &peer.address, event], count);

@@ -4,6 +4,7 @@ mod announcements;
 mod answers;
 mod member_watch;
 mod metrics;
+pub(crate) mod orders;
 
 use crate::pipe::Stages as _;
 use crate::service::messages::detours::encode;

@@ -88,8 +88,13 @@ impl Nat44 {
     /// Returns the address of a flow's host in the flow's pool, or the one `further` places on.
     pub(crate) fn address_for(&self, flow: &FlowTuple, further: usize) -> Option<Ipv4Addr> {
         let number = steer_hash(0, &[flow.source.ipv4()?.to_bits()]) as usize + further;
-        let down = self.uplinks.as_ref().map_or(0, |uplinks| uplinks.avoided_among(u64::MAX));
-        self.pools.as_ref()?.of(flow).pick(number, down)
+        let pool = self.pools.as_ref()?.of(flow);
+        let avoided = self.uplinks.as_ref().map_or(0, |uplinks| {
+            let usable = pool.rows & !uplinks.avoided_among(pool.rows);
+            let preferred = uplinks.preferred_for(&flow.source.address.octets(), usable);
+            if further == 0 && preferred != 0 { !preferred } else { !usable }
+        });
+        pool.pick(number, avoided)
     }
 
     /// Returns the external endpoint that a new flow tries after `tried` others.

@@ -67,6 +67,7 @@ use core::net::Ipv4Addr;
 use nearstate_placement::{FlowTuple, Side, StaticMap};
 use nearstate_store::{Condition, Endpoint, Entry, Fill, Key, PoolSpec, Time, Wish, Write};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use uplinks::RowUplinks;
 pub(crate) use words::describe;
 
@@ -200,8 +201,8 @@ impl<I: Inside> Nat<I> {
     }
 
     /// Returns this NAT for a chain with these zones and uplinks. It must have all its rows.
-    pub(crate) fn with_topology(self, topology: &Topology) -> Self {
-        let uplinks = RowUplinks::new(self.rows(), &topology.uplinks).map(Arc::new);
+    pub(crate) fn with_topology(self, topology: &Topology, level: &Arc<AtomicU32>) -> Self {
+        let uplinks = RowUplinks::new(self.rows(), &topology.uplinks, level.clone()).map(Arc::new);
         Self { zones: topology.zones.clone(), uplinks, ..self }
     }
 

@@ -26,6 +26,13 @@ impl<I: Inside> Nat<I> {
     fn narrow(&self, take: Take, flow: &FlowTuple) -> Take {
         let allowed = self.pools.as_ref().map_or(u64::MAX, |pools| pools.of(flow).rows);
         let avoided = !allowed | self.uplinks.as_ref().map_or(0, |it| it.avoided_among(allowed));
-        if avoided == 0 { take } else { take.avoiding(avoided as u16) }
+        let take = if avoided == 0 { take } else { take.avoiding(avoided as u16) };
+        let preferred =
+            self.uplinks.as_ref().map_or(0, |it| it.preferred_for(&take.holder, !avoided));
+        if preferred == 0 {
+            return take;
+        }
+        let left = (0..u16::BITS).filter(|row| avoided >> row & 1 == 0).enumerate();
+        take.preferring(left.fold(0, |all, (at, row)| all | ((preferred >> row) as u16 & 1) << at))
     }
 }

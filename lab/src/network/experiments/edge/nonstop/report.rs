@@ -3,7 +3,7 @@
 use super::ROUTERS;
 use super::load::UPDATES_PER_S;
 use crate::network::experiments::edge::routers::Resets;
-use crate::network::experiments::edge::sheet::Sheet;
+use crate::network::experiments::sheet::Sheet;
 use crate::network::report::LabReport;
 use crate::network::stream::Count;
 use serde::Serialize;

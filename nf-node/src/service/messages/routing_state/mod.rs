@@ -1,8 +1,11 @@
 //! Asks a node for its routes, its neighbours and its BGP sessions. All messages are JSON text. A
 //! node of an earlier release refuses the questions.
 
+pub mod sessions;
+
 use super::detours::encode;
 use super::typed::{Declined, TypedQuestion};
+use crate::config::edge::DeadHops;
 use crate::packet::prefix::Prefix;
 use crate::router::peers::BfdEnds;
 use core::net::{IpAddr, Ipv4Addr};
@@ -89,6 +92,9 @@ pub enum RoutingQuestion {
         /// Most neighbours, up to [`ROWS_MAX`].
         limit: usize,
     },
+    /// Asks for the routes of a tenant's peers that the node or the edge has refused.
+    #[doc(hidden)]
+    RefusedRoutes { id: u16, to: Option<Destination>, limit: usize },
     /// Asks for the state of BGP.
     Bgp {},
     /// Another member asks how the node stands.
@@ -136,6 +142,8 @@ pub(crate) struct Standing {
     pub(crate) is_announcing: bool,
     /// The attachments with a link or an uplink that is down.
     pub(crate) lacking: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "DeadHops::is_empty")]
+    pub(crate) silent: DeadHops,
     pub(crate) bfd: Vec<BfdEnds>,
     /// The ids of the members that the node has a connection to.
     pub(crate) connected: Vec<u64>,
@@ -161,12 +169,15 @@ pub struct RouteRow {
     pub attachment: String,
     /// The next hop, unless the destination is on the link.
     pub via: Option<IpAddr>,
-    /// `up`, `idle`, `link-down`, `silent` or `bfd-down`.
+    /// `up`, `idle`, `link-down`, `silent`, `bfd-down`, `unresolved`, `blackhole` or `refused`.
     pub state: String,
     /// Whether the router prefers it for its prefix, or takes it to the address in the question.
     pub is_used: bool,
     /// The autonomous systems on the way of a learned route.
     pub as_path: Option<String>,
+    /// The peer of a refused route, and the reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
 }
 
 /// One attachment of a node.
@@ -185,6 +196,9 @@ pub struct AttachmentRow {
     pub mtu: usize,
     /// `up`, `link-down`, or `idle` if the chain lacks its zone.
     pub state: String,
+    /// `active`, `backup` or `candidate`, if the nodes elect one for the shared Ethernet address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<String>,
 }
 
 /// One neighbour of a node.
@@ -233,7 +247,7 @@ pub struct PeerRow {
     pub address: IpAddr,
     /// Its configured AS.
     pub asn: u32,
-    /// `idle`, `connect`, `active`, `open-sent`, `open-confirm` or `established`.
+    /// `shut`, `idle`, `connect`, `active`, `open-sent`, `open-confirm` or `established`.
     pub state: String,
     /// Time since a session last began or ended.
     pub since_s: u64,
@@ -245,6 +259,9 @@ pub struct PeerRow {
     pub announced: u64,
     /// The first 16 of those.
     pub first_announced: Vec<String>,
+    /// The first prefixes that the node holds back because it cannot serve them, with the reasons.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub withheld: Vec<String>,
     /// The latest fault, which may be over.
     pub last_error: Option<String>,
     /// Its counters that are not 0.

@@ -1,0 +1,168 @@
+//! What the threads of a node tell each other about the election.
+
+use crate::frame::{LINKS_MAX, LinkNumber, Wire};
+use core::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
+
+/// The nodes that take part in the election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Electorate {
+    /// Nodes of an earlier release may run, so all nodes use the shared address.
+    None,
+    /// The cluster has no other member.
+    Alone,
+    Several,
+}
+
+/// What a node does on an attachment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Duty {
+    /// It knows no active node. It answers for the gateway, but from its own Ethernet address.
+    Candidate,
+    Active,
+    Backup,
+}
+
+impl Duty {
+    pub const fn name(self) -> &'static str {
+        ["candidate", "active", "backup"][self as usize]
+    }
+}
+
+/// How well a node could serve as the active one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fitness {
+    Fit,
+    /// It serves only while no fit node does.
+    Unfit,
+    /// It may miss the messages of the other nodes.
+    Deaf,
+}
+
+/// See the module documentation.
+#[derive(Debug)]
+pub struct ElectionBoard {
+    /// Rises with each change that a router must follow.
+    changes: AtomicU64,
+    electorate: AtomicU8,
+    fitness: AtomicU8,
+    is_drained: AtomicBool,
+    is_leaving: AtomicBool,
+    /// Whether a backup polls this node.
+    is_followed: AtomicBool,
+    takeovers: AtomicU64,
+    /// By link: whether the node is active on its lead.
+    leads: [AtomicBool; LINKS_MAX],
+    /// By wire.
+    duties: Box<[AtomicU8]>,
+}
+
+impl Default for ElectionBoard {
+    fn default() -> Self {
+        let (changes, electorate, fitness, takeovers, leads) = Default::default();
+        let (is_drained, is_leaving, is_followed) = Default::default();
+        let duties = (0..=u16::MAX).map(|_| AtomicU8::new(Duty::Candidate as u8)).collect();
+        Self {
+            changes,
+            electorate,
+            fitness,
+            is_drained,
+            is_leaving,
+            is_followed,
+            takeovers,
+            leads,
+            duties,
+        }
+    }
+}
+
+impl ElectionBoard {
+    #[inline]
+    pub(super) fn changes(&self) -> u64 {
+        self.changes.load(Acquire)
+    }
+
+    fn note(&self, is_new: bool) {
+        if is_new {
+            self.changes.fetch_add(1, Release);
+        }
+    }
+
+    fn set(&self, cell: &AtomicU8, value: u8) {
+        self.note(cell.swap(value, Relaxed) != value);
+    }
+
+    pub fn electorate(&self) -> Electorate {
+        [Electorate::None, Electorate::Alone, Electorate::Several]
+            [usize::from(self.electorate.load(Relaxed))]
+    }
+
+    pub fn set_electorate(&self, electorate: Electorate) {
+        self.set(&self.electorate, electorate as u8);
+    }
+
+    pub(super) fn fitness(&self) -> Fitness {
+        let retires = self.is_drained() || self.is_leaving.load(Relaxed);
+        [Fitness::Fit, Fitness::Unfit, Fitness::Deaf]
+            [usize::from(self.fitness.load(Relaxed).max(retires.into()))]
+    }
+
+    pub(super) fn set_fitness(&self, fitness: Fitness) {
+        self.set(&self.fitness, fitness as u8);
+    }
+
+    /// Whether an operator wants the node to attract no traffic.
+    pub fn is_drained(&self) -> bool {
+        self.is_drained.load(Relaxed)
+    }
+
+    pub fn set_drained(&self, is_drained: bool) {
+        self.note(self.is_drained.swap(is_drained, Relaxed) != is_drained);
+    }
+
+    /// Leaves the shared addresses to other nodes for good.
+    pub fn leave(&self) {
+        self.note(!self.is_leaving.swap(true, Relaxed));
+    }
+
+    /// Whether the node is active on an attachment that another node could take over.
+    pub fn is_followed(&self) -> bool {
+        self.is_followed.load(Relaxed)
+    }
+
+    pub(super) fn set_followed(&self, is_followed: bool) {
+        // A store would take the cache line from the other packet threads.
+        if self.is_followed() != is_followed {
+            self.is_followed.store(is_followed, Relaxed);
+        }
+    }
+
+    /// Returns how often the node has taken an interface over from another node.
+    pub fn takeovers(&self) -> u64 {
+        self.takeovers.load(Relaxed)
+    }
+
+    pub(super) fn count_takeover(&self) {
+        self.takeovers.fetch_add(1, Relaxed);
+    }
+
+    pub(super) fn leads(&self, link: LinkNumber) -> bool {
+        self.leads[usize::from(link.0)].load(Relaxed)
+    }
+
+    pub(super) fn set_leads(&self, link: LinkNumber, leads: bool) {
+        self.note(self.leads[usize::from(link.0)].swap(leads, Relaxed) != leads);
+    }
+
+    pub fn duty(&self, wire: Wire) -> Duty {
+        let code = || usize::from(self.duties[usize::from(wire.0)].load(Relaxed));
+        match self.electorate() {
+            Electorate::None | Electorate::Alone => Duty::Active,
+            Electorate::Several => [Duty::Candidate, Duty::Active, Duty::Backup][code()],
+        }
+    }
+
+    pub(super) fn set_duty(&self, wire: Wire, duty: Duty) {
+        self.set(&self.duties[usize::from(wire.0)], duty as u8);
+    }
+}
