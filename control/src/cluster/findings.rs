@@ -384,7 +384,9 @@ impl NodeFault {
             Self::EdgeTablesFull | Self::EdgeProblems => "Run `nearstate edge tables` for details.",
             Self::EdgeUnreadable => "Give it the program of the other nodes.",
             Self::Misplaced => "Its log names them.",
-            Self::UplinkDown => "Run `nearstate routes` for the state of its default routes.",
+            Self::UplinkDown => {
+                "Its log names it. Check its `probes`, and its default route in `nearstate routes`."
+            }
             Self::SilentNextHops(_) => "Check the gateways of its routes, and the links to them.",
         }
     }

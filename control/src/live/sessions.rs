@@ -40,8 +40,16 @@ pub enum SessionError {
     )]
     UnknownPeer(String),
     /// The order does not name the sessions as the one did that has shut them.
-    #[error("no such order has shut {0:?}: name the peer and the node as for `nearstate bgp shut`")]
-    NotShut(String),
+    #[error("no such order has shut {peer:?}: the orders in force are {orders:?}")]
+    NotShut {
+        /// The peer that the order names.
+        peer: String,
+        /// The arguments of the tenant's orders that keep sessions shut.
+        orders: Vec<String>,
+    },
+    /// The node of the order is no live member, or lacks the peer.
+    #[error("no running node {0:?} has this peer: `nearstate bgp` lists the nodes and their peers")]
+    UnknownAtNode(String),
     /// No node answers.
     #[error(transparent)]
     Request(#[from] RequestError),
@@ -70,7 +78,10 @@ impl ClusterClient {
         let found = self.ask_for_sessions(order, &choice).await?;
         match order {
             SessionOrder::Unshut => self.unshut(choice).await?,
-            _ if found.nodes.is_empty() => return Err(SessionError::UnknownPeer(choice.peer)),
+            _ if found.nodes.is_empty() => {
+                let anywhere = SessionError::UnknownPeer(choice.peer);
+                return Err(choice.node.map_or(anywhere, SessionError::UnknownAtNode));
+            }
             SessionOrder::Shut => drop(self.change_records(&choice.set_shut(true)).await?),
             SessionOrder::Clear => {}
         }
@@ -105,10 +116,19 @@ impl ClusterClient {
     /// Without a node it also removes the orders for single nodes.
     async fn unshut(&self, choice: SessionChoice) -> Result<(), SessionError> {
         let mut shut = SessionChoice::all_shut(&self.records().await?);
+        let words = |it: &SessionChoice| match &it.node {
+            Some(node) => format!("{} --only {node}", it.peer),
+            None => it.peer.clone(),
+        };
+        let orders = shut.iter().filter(|it| it.tenant == choice.tenant).map(words).collect();
         shut.retain(|it| *it == choice || SessionChoice { node: None, ..it.clone() } == choice);
         for it in &shut {
             self.change_records(&it.set_shut(false)).await?;
         }
-        if shut.is_empty() { Err(SessionError::NotShut(choice.peer)) } else { Ok(()) }
+        if shut.is_empty() {
+            Err(SessionError::NotShut { peer: choice.peer, orders })
+        } else {
+            Ok(())
+        }
     }
 }

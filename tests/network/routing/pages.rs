@@ -140,6 +140,8 @@ fn leaves_use_the_nodes_over_unnumbered_and_point_to_point_links() {
     fabric.ask("bgp shut inside --only n2");
     until_hops(&fabric, 1, 1);
     talk(&kept);
+    fabric.until_said("bgp unshut 192.0.2.10", "in force are [\"inside --only n2\"]", 1);
+    fabric.until_said("bgp shut inside --only n9", "no running node \"n9\"", 1);
     fabric.ask("undrain n3");
     fabric.ask("bgp unshut inside");
     fabric.ask("bgp clear 192.0.2.10");

@@ -197,7 +197,10 @@ fn missing_routes(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
         ("chain.nat64", chain.nat64.is_some(), Side::Inside, false),
         ("chain.nat64", chain.nat64.is_some(), Side::Outside, true),
     ] {
-        if is_used && !of_side(side).any(|to| to.is_ipv4() == is_ipv4) {
+        if is_used
+            && !router.has_link_local_peer(side_name(side))
+            && !of_side(side).any(|to| to.is_ipv4() == is_ipv4)
+        {
             warn(key, if is_ipv4 { "IPv4" } else { "IPv6" }.to_owned(), side);
         }
     }
