@@ -76,3 +76,23 @@ impl ClusterClient {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nearstate_nf_node::chain::Chain;
+    use nearstate_nf_node::config::cluster_document::ClusterDocument;
+
+    #[test]
+    fn the_printed_rules_are_valid_settings_with_each_name() {
+        let seen = SeenDomain { tcp_ports: [80].into(), udp_ports: [443].into(), ..<_>::default() };
+        let domains = ["a.test", "b.test", "(no name)"].map(|it| (it.to_owned(), seen.clone()));
+        let text = DomainReport { domains: domains.into(), ..<_>::default() }.allowing_settings();
+        let text = format!("[chain]\nfunctions = ['firewall']\n{text}");
+        let chain = ClusterDocument::parse(&text).unwrap().chain;
+        Chain::new(&chain, 16).unwrap();
+        let read = ClusterDocument::text_of(&chain);
+        let words = ["a.test", "b.test", "no name", "@learned-tcp-80", "@learned-udp-443"];
+        assert_eq!(words.map(|it| read.matches(it).count()), [2, 2, 0, 1, 1], "{read}");
+    }
+}

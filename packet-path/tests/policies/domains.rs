@@ -82,6 +82,22 @@ fn spellings_of_a_name_count_as_that_name() {
 }
 
 #[test]
+fn an_encrypted_hello_is_judged_by_its_outer_name() {
+    let mut gateway = gateway(ALLOW_LIST, "");
+    for (outer, inner) in [(GOOD, BAD), (BAD, GOOD)] {
+        // The extension takes the place of the padding. A readable payload must not count either.
+        let payload = hello(&[inner], 0);
+        let content = [&[0, 0, 1, 0, 1, 7, 0, 0, 0, payload.len() as u8], &payload[..]].concat();
+        let mut message = hello(&[outer], content.len());
+        let at = message.windows(4).position(|it| it == [0, 21, 0, content.len() as u8]).unwrap();
+        message[at..][..2].copy_from_slice(&[0xfe, 0x0d]);
+        message[at + 4..][..content.len()].copy_from_slice(&content);
+        let talk = Talk::tcp(443, &[&records(22, &message), &server_hello()]);
+        assert_eq!(gateway.passes(&talk), outer == GOOD);
+    }
+}
+
+#[test]
 fn a_second_name_is_judged_too() {
     let mut retry = server_hello();
     retry[11..19].copy_from_slice(b"\xcf\x21\xad\x74\xe5\x9a\x61\x11");

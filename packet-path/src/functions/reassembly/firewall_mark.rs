@@ -68,9 +68,8 @@ impl Mark {
         Ok(true)
     }
 
-    /// Returns the condition for creating a flow's own entry. A node reads the two entries at
-    /// different times, so it may find neither the mark nor the entry that the mark has replaced.
-    pub(super) fn still_unset(
+    /// Returns the condition that the firewall's entry stays as it is.
+    pub(super) fn unchanged(
         self,
         call: &mut Call<'_>,
         slot: SlotId,

@@ -194,6 +194,16 @@ impl<R: StreamReader> Reassembler<R> {
         Intake { reader: &self.reader, memory, view, direction_bytes, events: Events::default() }
     }
 
+    fn passes_by_mark(&self, call: &mut Call<'_>, arrived: Arrived<'_>) -> Result<bool, Halt> {
+        let Arrived { head, slot, .. } = arrived;
+        let is_marked = self.mark.is_set(call, slot, &head.tuple)?;
+        if is_marked && head.is_bare_syn() && slot == call.slot() {
+            let key = self.key(call, &head.tuple);
+            self.mark.withdraw(call, key, &head, self.timeouts.tcp_established_s)?;
+        }
+        Ok(is_marked)
+    }
+
     fn follow_unless_marked(
         &self,
         call: &mut Call<'_>,
@@ -201,12 +211,7 @@ impl<R: StreamReader> Reassembler<R> {
         memory: &mut R::Memory,
         arrived: Arrived<'_>,
     ) -> Result<Ruling, Halt> {
-        let Arrived { head, slot, .. } = arrived;
-        if self.mark.is_set(call, slot, &head.tuple)? {
-            if head.is_bare_syn() && slot == call.slot() {
-                let key = self.key(call, &head.tuple);
-                self.mark.withdraw(call, key, &head, self.timeouts.tcp_established_s)?;
-            }
+        if self.passes_by_mark(call, arrived)? {
             return Ok(Ruling::Pass);
         }
         let ruling = self.follow(call, cache, memory, arrived)?;

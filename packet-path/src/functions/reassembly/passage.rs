@@ -54,6 +54,8 @@ pub(super) struct Passage<'a, 'c, R: StreamReader> {
     arrived: Arrived<'a>,
     /// See [`Arrived::writes`].
     writes: bool,
+    /// For a new entry: the condition that no mark has come meanwhile.
+    guard: Option<nearstate_store::Condition>,
 }
 
 impl<R: StreamReader> Reassembler<R> {
@@ -72,6 +74,15 @@ impl<R: StreamReader> Reassembler<R> {
         let Arrived { head, slot, .. } = arrived;
         let key = self.key(call, &head.tuple);
         let mut found = Found { slot, key, entry: call.read(slot, &key)? };
+        let mut guard = None;
+        if found.entry.is_none() {
+            // A mark may have replaced the entry since the first look. A local read shows that now.
+            // A packet keeps the answer of a remote one, so only its commit can notice.
+            guard = self.mark.unchanged(call, slot, &head.tuple)?;
+            if self.passes_by_mark(call, arrived)? {
+                return Ok(Ruling::Pass);
+            }
+        }
         let stored = found.head().map(|it| it.summary);
         let is_released = stored.is_some_and(|it| it.phase == Phase::Released);
         if is_released && !head.has(SYN | FIN | RST) {
@@ -91,7 +102,7 @@ impl<R: StreamReader> Reassembler<R> {
         if writes {
             intake.view.begin_draft();
         }
-        Passage { function: self, call, intake, found, arrived, writes }.run()
+        Passage { function: self, call, intake, found, arrived, writes, guard }.run()
     }
 
     /// Returns the ruling of an earlier pass, if its commit has succeeded or has no chance.
@@ -372,18 +383,13 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
         }
         Memo::note(self.call, step, ruling);
         self.count_events(Call::count_commit);
-        let mut guard = None;
+
         if new.summary.phase == Phase::Released && old.summary.phase != Phase::Released {
             self.call.count_commit(function.counts.released, 1);
             if let Ok(Some(halt)) | Err(halt) =
                 function.mark.set(self.call, &self.found, &tuple, new.summary.is_passed)
             {
                 return halt;
-            }
-        } else if self.found.entry.is_none() {
-            match function.mark.still_unset(self.call, self.found.slot, &tuple) {
-                Ok(condition) => guard = condition,
-                Err(halt) => return halt,
             }
         }
         let needed_from =
@@ -398,7 +404,7 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
             needed_from,
             ttl_s: function.lifetime_s(&new.summary, &tuple),
             quota: function.quota(self.call, &tuple, fills_hole),
-            guard,
+            guard: self.guard,
         };
         let (halt, bytes) = self.found.commit(self.call, &mut self.intake.view, &change);
         self.call.count_commit(function.counts.stored, bytes);
