@@ -43,7 +43,7 @@ fn each_wrong_attachment_or_session_names_its_key_and_the_remedy() {
         ("advertisements.nat64-prefix = '64:ff9b::/95'".to_owned(), "or 96 bits"),
         (format!("{PEER}address = '192.0.2.1'"), "for the BGP peer 192.0.2.1"),
         (format!("{PEER}address = 'fe80::1'"), "needs `attachment`"),
-        (format!("{own}{PEER}address = '198.51.100.1'"), "peers are on the link"),
+        (format!("{own}{PEER}address = '198.51.100.1'"), "a route with `multihop`"),
         (format!("{own}{PEER}address = '192.0.2.11'"), "none of this node"),
         (format!("{own}{PEER}address = '192.0.2.1'\nhold-time-s = 2"), "0 or at least 3"),
         (format!("{own}{PEER}address = '192.0.2.1'\nfamilies = ['vpnv4']"), "nearstate edge apply"),
