@@ -7,7 +7,7 @@ use nearstate_inspect::samples::*;
 use nearstate_packet_path::Event;
 use nearstate_packet_path::config::cluster_document::ClusterDocument;
 use nearstate_packet_path::extension::{Fate, TestCluster};
-use nearstate_packet_path::packet::headers::tcp::flags::ACK;
+use nearstate_packet_path::packet::headers::tcp::flags::{ACK, SYN};
 use nearstate_placement::Side;
 
 const ALLOW_LIST: &str = "'allow out tcp,udp domain @web name web', 'deny out any name rest'";
@@ -94,6 +94,25 @@ fn an_encrypted_hello_is_judged_by_its_outer_name() {
         message[at + 4..][..content.len()].copy_from_slice(&content);
         let talk = Talk::tcp(443, &[&records(22, &message), &server_hello()]);
         assert_eq!(gateway.passes(&talk), outer == GOOD);
+    }
+}
+
+#[test]
+fn late_copies_of_the_handshake_leave_a_connection_allowed_but_another_answer_does_not() {
+    for keys in ["", "firewall.check_handshake = false", "ips.log = ['tls']"] {
+        let mut gateway = gateway(ALLOW_LIST, keys);
+        let talk = Talk::tcp(443, &[&records(22, &hello(&[GOOD], 0)), &server_hello(), b"a", b"b"]);
+        let all = talk.frames(9);
+        let mut passes = |side, frame: &[u8]| matches!(gateway.send(side, frame), Fate::Left(..));
+        let late = all[..2].iter().chain(all.iter().rev().take(3));
+        assert!(all.iter().chain(late).all(|it| passes(it.side, &it.frame)), "{keys}");
+
+        let answer = talk.packet(1, 9).flags(SYN | ACK).seq(8999).ack(1000);
+        let restarts = passes(all[0].side, &all[0].frame) && passes(all[1].side, &answer.build());
+        // Inspection that still follows the connection refuses the other answer itself.
+        assert_eq!(restarts, !keys.contains("ips"), "{keys}");
+        let next = talk.packet(0, 9).flags(ACK).seq(1000).ack(9000);
+        assert!(!passes(all[0].side, &next.payload(&records(22, &hello(&[BAD], 0))).build()));
     }
 }
 

@@ -13,7 +13,8 @@
 //! stray      after a reset: 1 if all resets so far had wrong sequence numbers
 //! mark       1 if the flow needs no more reassembly or inspection; 3 if a rule has passed it;
 //!            4 and 12 say the same for its domain; 16 if a UDP flow has opened to show that
-//! windows    zero, unless the window checks follow the connection; or its tag in 8 bytes
+//! windows    zero, unless the window checks follow the connection; or its tag in 8 bytes, and
+//!            after a mark its first two sequence numbers in the next 8
 //! ```
 
 use super::tcp_state::TcpState;

@@ -10,8 +10,35 @@ use crate::extension::{Call, Halt};
 use crate::functions::firewall::tcp_state::TcpState;
 use crate::functions::firewall::{self, Flow, FlowState, RELEASED};
 use crate::nf::state_key;
+use crate::packet::headers::tcp::flags::{ACK, SYN};
 use nearstate_placement::FlowTuple;
 use nearstate_store::{Condition, Entry, Fill, Key, SlotId, Value, Write};
+
+/// The word of the firewall's entry that has a released connection's first sequence numbers.
+const HANDSHAKE_WORD: usize = 3;
+
+/// The sequence numbers at which the two streams of a connection begin.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Handshake {
+    pub(super) client: u32,
+    pub(super) server: u32,
+}
+
+impl Handshake {
+    const fn word(self) -> u64 {
+        (self.client as u64) << 32 | self.server as u64
+    }
+
+    /// Returns the word of an entry, unless the window checks use it.
+    fn word_in(value: &Value) -> Option<u64> {
+        (firewall::windows(value) == [0; 4]).then_some(value.0[HANDSHAKE_WORD])
+    }
+
+    fn write(self, key: Key, old: &Value) -> Option<Write> {
+        let amount = self.word().wrapping_sub(Self::word_in(old)?) as i64;
+        Some(Write::Add { key, at: 8 * HANDSHAKE_WORD as u8, amount })
+    }
+}
 
 /// The bit of one reassembler for a released flow. The next bit says that a rule has passed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +106,23 @@ impl Mark {
         Ok(self.peek(call, slot, &key)?.map(|entry| Condition::Version(key, entry.version)))
     }
 
+    /// Whether a segment is a late copy of a released connection's SYN-ACK. Behind a copy of the
+    /// SYN it would restart the streams, and the connection would hang.
+    pub(super) fn is_old_answer(
+        self,
+        call: &mut Call<'_>,
+        slot: SlotId,
+        segment: &Segment<'_>,
+    ) -> Result<bool, Halt> {
+        if !segment.has(SYN) || !segment.has(ACK) || !segment.payload.is_empty() {
+            return Ok(false);
+        }
+        let key = state_key::firewall(call.tenant(), &segment.tuple);
+        let own = Handshake { client: segment.header.tcp_ack, server: segment.first_number() };
+        let stored = self.peek(call, slot, &key)?.and_then(|it| Handshake::word_in(&it.value));
+        Ok(stored == Some(own.word()) && own.word() != 0)
+    }
+
     /// Requests the mark in the place of the flow's own entry. Returns `None` if the firewall
     /// has no entry without the mark.
     pub(super) fn set(
@@ -87,6 +131,7 @@ impl Mark {
         own: &Found,
         tuple: &FlowTuple,
         is_passed: bool,
+        handshake: Option<Handshake>,
     ) -> Result<Option<Halt>, Halt> {
         let key = state_key::firewall(call.tenant(), tuple);
         let unmarked =
@@ -99,6 +144,7 @@ impl Mark {
                 let mark =
                     self.replacing(key, &entry.value, if is_passed { self.both() } else { self.0 });
                 changes.writes.extend([mark, Write::Delete(own.key)]);
+                changes.writes.extend(handshake.and_then(|it| it.write(key, &entry.value)));
             })
         }))
     }

@@ -5,6 +5,7 @@
 
 use super::cache::Cache;
 use super::connection::{BOTH, Connection, Phase, Record, Summary};
+use super::firewall_mark::Handshake;
 use super::intake::{Events, Fault, Intake, Stop};
 use super::memo::{Memo, Step};
 use super::reader::{Ruling, StreamReader};
@@ -85,7 +86,9 @@ impl<R: StreamReader> Reassembler<R> {
         }
         let stored = found.head().map(|it| it.summary);
         let is_released = stored.is_some_and(|it| it.phase == Phase::Released);
-        if is_released && !head.has(SYN | FIN | RST) {
+        if is_released
+            && (!head.has(SYN | FIN | RST) || self.mark.is_old_answer(call, slot, &head)?)
+        {
             return Ok(Ruling::Pass);
         }
         call.keep_from_cache();
@@ -386,8 +389,10 @@ impl<'c, R: StreamReader> Passage<'_, 'c, R> {
 
         if new.summary.phase == Phase::Released && old.summary.phase != Phase::Released {
             self.call.count_commit(function.counts.released, 1);
+            let [client, server] = BOTH.map(|it| old.half(it).base);
+            let handshake = client.zip(server).map(|(client, server)| Handshake { client, server });
             if let Ok(Some(halt)) | Err(halt) =
-                function.mark.set(self.call, &self.found, &tuple, new.summary.is_passed)
+                function.mark.set(self.call, &self.found, &tuple, new.summary.is_passed, handshake)
             {
                 return halt;
             }
