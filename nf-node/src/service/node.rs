@@ -58,7 +58,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// A descriptor above those of the ports, and below the usual limit.
-const LISTENER_DESCRIPTOR: i32 = 1000;
+const HIGH_DESCRIPTOR: i32 = 768;
 
 /// Starts a node, runs it until it ends, and removes its tables.
 pub(super) async fn run_node(
@@ -522,8 +522,10 @@ fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), NodeError> {
     let listener =
         TcpListener::bind(address).map_err(|source| NodeError::Listen { address, source })?;
     // Linux closes the highest descriptors of a killed process first, and needs tens of
-    // milliseconds for each packet socket. The other nodes wait for the end of this listener.
-    let listener = rustix::io::fcntl_dupfd_cloexec(&listener, LISTENER_DESCRIPTOR)
+    // milliseconds for each packet socket and BPF link. The other nodes wait for the end of this
+    // listener, and of their connections.
+    nearstate_store::host::world::use_descriptors_from(HIGH_DESCRIPTOR);
+    let listener = rustix::io::fcntl_dupfd_cloexec(&listener, HIGH_DESCRIPTOR)
         .map_or(listener, TcpListener::from);
     let bound = listener.local_addr().map_err(|source| NodeError::Listen { address, source })?;
     Ok((listener, bound))

@@ -80,6 +80,7 @@ impl Cluster {
             Kind::BadSync => self.limit_disk(victim, usize::MAX, 100, "cannot sync"),
             Kind::Pause => {
                 self.pause(victim, 5 * MS..=2_000 * MS);
+                self.miss_active_node(victim, other);
                 true
             }
             Kind::Cut => {
@@ -87,6 +88,7 @@ impl Cluster {
                     self.simulation.hosts.iter().map(|host_state| host_state.id).collect();
                 let links = draw_links(&all, &mut self.dice);
                 self.cut_for(links, 5 * MS..=3_000 * MS);
+                self.miss_active_node(victim, other);
                 true
             }
             Kind::Clog => self.reorder_links(victim, hosts),
@@ -111,6 +113,18 @@ impl Cluster {
             Kind::RestartAll => self.restart_all(),
             Kind::Restore => self.restore(victim),
             Kind::Visit => self.start_visitor(),
+        }
+    }
+
+    /// Lets a node act as a backup on a switch that misses its active node. Only hosts with odd
+    /// numbers are ever active, so that other faults still last until an election timeout.
+    fn miss_active_node(&self, active: HostId, backup: HostId) {
+        let process = self.simulation.processes().find(|(host, _)| *host == backup);
+        if let Some((_, process)) = process.filter(|_| active != backup && active.0 % 2 == 1) {
+            log::note_for(process.member(), "misses the active node of its switch".to_owned());
+            process.with_store(|store| {
+                tokio::spawn(async move { store.disconnect_silent_members().await })
+            });
         }
     }
 

@@ -14,7 +14,8 @@ use core::cell::Cell;
 use core::fmt;
 use core::net::SocketAddr;
 #[cfg(debug_assertions)]
-use core::sync::atomic::{AtomicI64, Ordering};
+use core::sync::atomic::AtomicI64;
+use core::sync::atomic::{AtomicI32, Ordering};
 use core::task::Waker;
 use core::time::Duration;
 use futures::future::BoxFuture;
@@ -45,8 +46,24 @@ impl fmt::Debug for Stream {
     }
 }
 
+/// The lowest descriptor of new connections; 0 for any.
+static DESCRIPTOR_MIN: AtomicI32 = AtomicI32::new(0);
+
+/// Gives all further connections of this process descriptors from `lowest` on, while any are free.
+#[doc(hidden)]
+pub fn use_descriptors_from(lowest: i32) {
+    DESCRIPTOR_MIN.store(lowest, Ordering::Relaxed);
+}
+
+fn with_high_descriptor(stream: TcpStream) -> TcpStream {
+    let lowest @ 1.. = DESCRIPTOR_MIN.load(Ordering::Relaxed) else { return stream };
+    let copy = rustix::io::fcntl_dupfd_cloexec(&stream, lowest).ok();
+    copy.and_then(|it| TcpStream::from_std(it.into()).ok()).unwrap_or(stream)
+}
+
 impl Stream {
     fn tcp(stream: TcpStream) -> Self {
+        let stream = with_high_descriptor(stream);
         // Otherwise a small frame may wait for the acknowledgement of the previous one.
         let _ = stream.set_nodelay(true);
         let (read, write) = stream.into_split();

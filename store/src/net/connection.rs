@@ -37,6 +37,8 @@ const SERVING_MAX: usize = 4096;
 const CARDS_MAX: usize = 64;
 /// Time without sending after which a connection sends a keepalive.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(50);
+/// After this silence a keepalive is overdue, although it waits for the next heartbeat.
+pub(crate) const OVERDUE_MS: u64 = 70;
 /// Time without receiving, at least this and at most twice this, after which a connection is
 /// closed. After a network cut, TCP retransmits ever more rarely; a new connection works as soon as
 /// the network does.

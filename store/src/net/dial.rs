@@ -306,6 +306,27 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn requests_to_a_silent_node_fail_at_once_unless_all_nodes_are_silent() {
+        let nodes = [1, 2, 3].map(|id| Node::start(id, ClusterKey::new(OLD)));
+        let transport = &nodes[2].transport;
+        let others = [1, 2].map(NodeId);
+        transport.set_peers(&[0, 1].map(|at| (others[at], nodes[at].address)));
+        for other in others {
+            nodes[2].uses(other.0, OLD, true).await;
+        }
+        let asked = transport.begin(others[0], &Request::App(vec![1])).unwrap();
+        let open_after = |since| {
+            transport.close_silent_since(crate::Time(since));
+            others.map(|it| transport.connection(it).is_some())
+        };
+        assert_eq!(open_after(u64::MAX), [true, true]);
+        transport.forget_contacts(&others[..1]);
+        assert_eq!(open_after(1), [false, true]);
+        assert_eq!(asked.within(TIMEOUT).await, Err(crate::consensus::CallError::Broken));
+        nodes[2].uses(1, OLD, true).await;
+    }
+
     /// Such a node has an older release, or its operator forgot a step.
     #[tokio::test]
     async fn a_node_with_one_key_stays_connected_until_that_key_is_removed() {

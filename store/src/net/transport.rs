@@ -214,6 +214,16 @@ impl Transport {
             .collect()
     }
 
+    /// Closes the connections to the peers that have been silent since a time. If all have, the
+    /// cause is probably at this node, and all stay open.
+    pub(crate) fn close_silent_since(&self, since: Time) {
+        let is_silent = |peer: &Arc<Peer>| peer.last_received.load(Ordering::Relaxed) < since.0;
+        let peers = self.all_peers();
+        if !peers.iter().all(is_silent) {
+            peers.into_iter().filter(is_silent).for_each(|peer| peer.close());
+        }
+    }
+
     /// Treats these peers as never heard from, until they send something again.
     pub(crate) fn forget_contacts(&self, nodes: &[NodeId]) {
         for peer in self.all_peers().iter().filter(|peer| nodes.contains(&peer.id)) {

@@ -7,14 +7,18 @@
 //! snapshots, and does not stand for election. It serves messages of the crates above the store.
 //! The caller asks the other nodes, and ends the probation.
 
-#![expect(clippy::disallowed_methods, reason = "starts a task")]
+#![expect(clippy::disallowed_methods, reason = "starts a task, and waits")]
 
 use super::driver::{AppHandler, ShardSetup, StartError, Store, StoreStart};
+use crate::Time;
 use crate::disk::DurableState;
+use crate::host::clock::boot_now;
 use crate::host::world::Bound;
 use crate::key::Key;
 use crate::net::cluster_key::ClusterKey;
+use crate::net::connection::OVERDUE_MS;
 use crate::types::{NodeId, ShardId, Term};
+use core::time::Duration;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
@@ -69,6 +73,18 @@ impl Store {
     #[must_use]
     pub fn kept(&self, shard: ShardId) -> Option<DurableState> {
         self.durable_state(shard)
+    }
+
+    /// Disconnects the members that are silent by now, because the caller has seen a host vanish.
+    /// Their followers then replace them after a lease, and requests to them are repeated at once.
+    #[doc(hidden)]
+    pub async fn disconnect_silent_members(&self) {
+        let silence = Duration::from_millis(self.config.timing.lease_ms.max(OVERDUE_MS));
+        let since = || Time(boot_now().0.saturating_sub(silence.as_nanos() as u64));
+        self.transport.close_silent_since(since());
+        // The caller may have noticed the loss sooner than that.
+        tokio::time::sleep(silence).await;
+        self.transport.close_silent_since(since());
     }
 
     /// Changes the cluster's key in all connections of this node. Connections that were opened with
