@@ -164,17 +164,19 @@ pub(super) enum Change {
     },
     /// What the peer of a source has said about single families, from [`EXCEPTIONS_LEVEL`] on.
     Exceptions(SourceId, Exceptions),
-    /// A table with the options of each of its peers.
-    TableWithOptions(TableId, Box<TablePlan>, Vec<PeerOptions>),
+    /// A table with the options of each of its peers, and with its dead next hops.
+    TableWithOptions(TableId, Box<TablePlan>, Vec<PeerOptions>, Vec<IpAddr>),
 }
 
 impl Change {
     /// Returns the change that sets a table. It has the released form if that loses nothing.
     pub(super) fn of_table(id: TableId, plan: &TablePlan) -> Self {
         let options: Vec<_> = plan.peers.iter().map(|peer| peer.options.clone()).collect();
-        match options.iter().all(|it| *it == PeerOptions::default()) {
+        match plan.dead_hops.is_empty() && options.iter().all(|it| *it == PeerOptions::default()) {
             true => Self::Table(id, Some(plan.clone().into())),
-            false => Self::TableWithOptions(id, plan.clone().into(), options),
+            false => {
+                Self::TableWithOptions(id, plan.clone().into(), options, plan.dead_hops.clone())
+            }
         }
     }
 }

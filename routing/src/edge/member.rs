@@ -105,8 +105,10 @@ impl Edge {
     /// Sets the plan that this node writes to the log while it speaks. `None` leaves the log's.
     pub fn set_plan(&mut self, mut plan: Option<Plan>) {
         if self.orders.level < EXCEPTIONS_LEVEL {
-            let tables = plan.iter_mut().flat_map(|plan| plan.tables.values_mut());
-            tables.flat_map(|it| &mut it.peers).for_each(|peer| peer.options = Default::default());
+            for table in plan.iter_mut().flat_map(|plan| plan.tables.values_mut()) {
+                table.dead_hops.clear();
+                table.peers.iter_mut().for_each(|peer| peer.options = Default::default());
+            }
         }
         self.orders.revision += u64::from(self.orders.plan != plan);
         self.orders.plan = plan;

@@ -78,6 +78,10 @@ pub struct TablePlan {
     pub addresses: Vec<IpAddr>,
     /// Its neighbours, each address once.
     pub peers: Vec<PeerPlan>,
+    /// The next hops that no node reaches, sorted. The log has them beside the table.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub dead_hops: Vec<IpAddr>,
 }
 
 /// A route that the router of a table has by its settings. It wins against learned ones.

@@ -105,7 +105,8 @@ impl State {
             }
             Change::Core(core) => self.tables.set_core(core),
             Change::Table(id, plan) => self.tables.set_table(id, plan.map(|plan| *plan)),
-            Change::TableWithOptions(id, mut plan, options) => {
+            Change::TableWithOptions(id, mut plan, options, dead_hops) => {
+                plan.dead_hops = dead_hops;
                 plan.peers.iter_mut().zip(options).for_each(|(peer, it)| peer.options = it);
                 self.tables.set_table(id, Some(*plan));
             }

@@ -11,6 +11,7 @@ use nearstate_routing::edge::{
     BfdPlan, CorePlan, Label, OwnRoute, PeerOptions, PeerPlan, Plan, TableId, TablePlan, Transport,
     Vpn,
 };
+use nearstate_routing::fib::NEIGHBOURS_MAX;
 use nearstate_routing::{Family, IpNet, PrefixRule};
 use std::collections::BTreeMap;
 
@@ -32,6 +33,9 @@ pub fn plan_of(roster: &Roster, own: &OwnSide) -> Plan {
     plan.tables.extend(
         customers.map(|it| (TableId(it.record.id), table_without(edge, it, &own.dead_hops))),
     );
+    for (id, table) in &mut plan.tables {
+        table.dead_hops.extend(own.dead_hops.get(&id.0).into_iter().flatten().take(NEIGHBOURS_MAX));
+    }
     plan
 }
 

@@ -209,3 +209,19 @@ fn tables_with_unreadable_settings_are_named() {
     );
     assert_eq!(unreadable(roster("later = 1", &[])), [true; 4]);
 }
+
+#[test]
+fn only_a_peer_with_a_unicast_family_may_name_next_hops_beyond_the_link() {
+    for (families, wanted) in [
+        ("'vpnv4', 'vpnv6'", ""),
+        ("'ipv4-labelled'", ""),
+        ("'ipv4'", "0.0.0.0/0, ::/0"),
+        ("'vpnv4', 'ipv4'", "0.0.0.0/0, ::/0"),
+    ] {
+        let peer =
+            format!("[[peer]]\naddress = '10.255.0.10'\nas = 65000\nfamilies = [{families}]");
+        let plan = plan_of(&roster(&format!("{EDGE_FILE}{peer}"), &[]), &own_side());
+        let options = &plan.tables[&TableId::OWN].peers[1].options;
+        assert_eq!(texts(&options.beyond_link), wanted, "{families}");
+    }
+}

@@ -21,6 +21,10 @@ pub(super) struct Hashes {
     pub(super) export: u64,
 }
 
+/// The bits of [`Hashes::import`] for changes that are not worth a new session. An upgrade or a
+/// static route may allow further next hops, although no setting of the peer has changed.
+pub(super) const OPTIONAL_IMPORT: u64 = 0xff_ffff;
+
 impl Hashes {
     /// Without options the hashes stay those of release 0.3.0, so an upgrade keeps its sessions.
     fn with(self, options: &PeerOptions) -> Self {
@@ -30,7 +34,7 @@ impl Hashes {
         let PeerOptions { allowas_in, local_as, link, returning, foreign, beyond_link } = options;
         Self {
             identity: mix(self.identity, *local_as),
-            import: mix(self.import, (*allowas_in, &beyond_link[..])),
+            import: mix(self.import, *allowas_in) ^ mix(0, &beyond_link[..]) & OPTIONAL_IMPORT,
             export: mix(self.export, [&link[..], returning, foreign]),
         }
     }

@@ -3,7 +3,7 @@
 use super::Speaker;
 use super::export::{Exporter, Written};
 use super::import::{Draft, EdgeExchange};
-use super::settings::Hashes;
+use super::settings::{Hashes, OPTIONAL_IMPORT};
 use crate::bgp;
 use crate::edge::change::Walk;
 use crate::edge::tables::Tables;
@@ -113,6 +113,7 @@ fn follow_settings(exchange: &mut EdgeExchange, hashes: Hashes) -> Result<Vec<Ve
     match agreement.has_refresh {
         _ if import == hashes.import => Ok(Vec::new()),
         true => Ok(agreement.families.iter().copied().map(bgp::route_refresh).collect()),
+        false if (import ^ hashes.import) & !OPTIONAL_IMPORT == 0 => Ok(Vec::new()),
         false => Err(Ending::Reconfigured),
     }
 }

@@ -135,8 +135,22 @@ impl Tables {
         self.plan.tables.get(&table)?.peers.iter().find(|peer| peer.address == address)
     }
 
+    /// Returns the best path with a live next hop, which peers may get. Dead next hops stay in the
+    /// forwarding table, so that the nodes notice their return.
     pub(super) fn best(&self, table: TableId, prefix: IpNet) -> Option<Path> {
-        self.paths.choose(table, self.table(table)?.prefixes.get(&prefix).copied()).best
+        let first = self.table(table)?.prefixes.get(&prefix).copied();
+        let best = self.paths.choose(table, first).best?;
+        if !self.is_dead(best) {
+            return Some(best);
+        }
+        let ranked = self.paths.ranked(table, first);
+        ranked.iter().map(|it| it.path.path).find(|path| !self.is_dead(*path))
+    }
+
+    fn is_dead(&self, path: Path) -> bool {
+        let Set { home, scope, via, .. } = &self.paths.sets[path.set];
+        *scope == RouteScope::Unicast
+            && self.plan.tables.get(home).is_some_and(|it| it.dead_hops.binary_search(via).is_ok())
     }
 
     /// Returns the distinguisher with which the VPN gets a path that is best in a table.
@@ -352,10 +366,12 @@ impl Tables {
     /// Stores the list of a prefix, and tells the forwarding table and the journals what is new.
     fn publish(&mut self, place: Place, prefix: IpNet, first: Option<Key>, before: &Choice) {
         let now = self.paths.choose(place.table(), first);
-        if let Place::Table(id) = place
-            && before.best != now.best
-        {
-            self.note_news(id, prefix, before.best, now.best);
+        if let Place::Table(id) = place {
+            if before.best.into_iter().chain(now.best).any(|it| self.is_dead(it)) {
+                self.note_news_for_all(id, prefix);
+            } else if before.best != now.best {
+                self.note_news(id, prefix, before.best, now.best);
+            }
         }
         self.has_new_transports |= place == Place::Transports;
         let Some(table) = self.all.get_mut(&place) else { return };
@@ -367,6 +383,19 @@ impl Tables {
         if table.fib.insert(prefix, &now.ways, now.equal).is_err() {
             table.fib.remove(prefix);
             table.table_full += 1;
+        }
+    }
+
+    /// Notes a prefix for which the peers may have any of its paths, because next hops are dead.
+    fn note_news_for_all(&mut self, id: TableId, prefix: IpNet) {
+        let vpn = self.plan.tables.get(&id).and_then(|it| it.vpn.as_ref());
+        if let Some(vpn) = vpn.filter(|it| accepts(&it.announce, prefix)) {
+            self.vpn_journal.push(self.entry, VpnNews { distinguisher: vpn.distinguisher, prefix });
+        }
+        if let Some(table) = self.all.get_mut(&Place::Table(id)) {
+            table
+                .journal
+                .push(self.entry, UnicastNews { prefix, was_exported: true, was_from: None });
         }
     }
 

@@ -20,11 +20,19 @@ pub(super) struct Sweep {
     followers: Vec<TableId>,
     /// The distinguishers under which all own routes of the table are news.
     renews: Vec<Distinguisher>,
+    /// The next hops that have died or returned. Their prefixes are news.
+    hops: BTreeSet<IpAddr>,
 }
 
 impl Sweep {
     fn of(place: Place) -> Self {
-        Self { place, after: None, followers: Vec::new(), renews: Vec::new() }
+        Self {
+            place,
+            after: None,
+            followers: Vec::new(),
+            renews: Vec::new(),
+            hops: BTreeSet::new(),
+        }
     }
 }
 
@@ -67,6 +75,7 @@ impl Tables {
             let set = Set::of_settings(giver, *is_exported, Ipv4Addr::UNSPECIFIED.into());
             self.add_setting(prefix.trunc(), None, set);
         }
+        self.follow_dead_hops(id, [&was, &is]);
         let filters = |plan: &TablePlan| -> Vec<_> {
             plan.peers.iter().map(|peer| (peer.address, peer.accept.clone())).collect()
         };
@@ -92,6 +101,14 @@ impl Tables {
         self.sweeps.extend(related.into_iter().map(sweep));
         if id == TableId::OWN {
             self.sweeps.extend(self.all.keys().copied().map(Sweep::of));
+        }
+    }
+
+    fn follow_dead_hops(&mut self, id: TableId, plans: [&TablePlan; 2]) {
+        let [was, is] = plans.map(|it| BTreeSet::from_iter(it.dead_hops.iter().copied()));
+        if was != is && self.plan.tables.contains_key(&id) {
+            let sweep = |id| Sweep { hops: &was ^ &is, ..Sweep::of(Place::Table(id)) };
+            self.sweeps.extend([id].into_iter().chain(self.followers_of(id)).map(sweep));
         }
     }
 
@@ -167,6 +184,9 @@ impl Tables {
         for &(prefix, first) in &batch {
             paths.clear();
             paths.extend(self.paths.list(Some(first)));
+            if paths.iter().any(|path| sweep.hops.contains(&self.paths.sets[path.set].via)) {
+                self.note_news_for_all(sweep.place.table(), prefix);
+            }
             paths.iter().for_each(|path| self.revise(&sweep, prefix, *path));
         }
         if let Some((last, _)) = batch.get(most - 1) {

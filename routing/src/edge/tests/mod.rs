@@ -69,6 +69,7 @@ fn plan(edge: u8) -> Plan {
             ..open_peer("10.1.0.2", SITE_AS, "10.1.0.1")
         };
         let table = TablePlan {
+            dead_hops: vec![],
             name: format!("customer-{}", id.0),
             vpn: Some(Vpn {
                 import: targets.clone(),

@@ -234,3 +234,38 @@ fn rules_and_options_of_a_peer_hold_through_a_takeover() {
     world.run_ms(3000);
     assert_eq!(world.sessions_of_peers(), [1, 0, 2]);
 }
+
+#[test]
+fn learned_routes_are_withdrawn_while_their_next_hop_is_dead() {
+    let mut world = World::new(1);
+    world.offer(RED, prefixes(0..700));
+    world.change_table(BLUE, |blue| {
+        vpn(blue).import = list("65000:1,65000:2");
+        blue.peers[0].overrides_as = true;
+    });
+    for (dead, count) in [(list("10.1.0.2"), 0), (vec![], 700)] {
+        world.change_table(RED, |red| red.dead_hops = dead);
+        if count == 0 {
+            world.kill(0);
+            world.speakers.insert(1);
+        }
+        world.run_ms(2000);
+        assert_eq!(routes(&world.far, RED, "vpn"), with_networks(&[1], &prefixes(0..count)));
+        assert_eq!(world.site_routes(BLUE), with_networks(&[1, 2], &prefixes(0..count)));
+        assert_eq!(way(&world.nodes[0], RED, "20.0.0.1"), Some(Way::Neighbour(ip("10.1.0.2"))));
+    }
+    assert_eq!(world.sessions_of_peers(), [1; 3]);
+}
+
+#[test]
+fn a_vpn_path_stands_in_for_a_dead_next_hop_and_never_returns_to_the_vpn() {
+    let mut world = World::new(1);
+    world.offer(RED, prefixes(0..1));
+    world.offer_far(RED, prefixes(0..1));
+    for (dead, of_vpn) in [(vec![], 0), (list("10.1.0.2"), 1), (vec![], 0)] {
+        world.change_table(RED, |red| red.dead_hops = dead);
+        world.run_ms(1000);
+        assert_eq!(world.site_routes(RED), with_networks(&[1, 2], &prefixes(0..of_vpn)));
+        assert_eq!(routes(&world.far, RED, "vpn"), with_networks(&[1], &prefixes(of_vpn..1)));
+    }
+}

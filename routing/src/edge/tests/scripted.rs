@@ -230,3 +230,23 @@ fn the_end_of_a_family_leaves_the_routes_of_the_new_session() {
     peer.0.send(&[]);
     assert_eq!(peer.has(), [true, false]);
 }
+
+#[test]
+fn without_route_refresh_further_next_hops_keep_the_session_and_a_new_filter_ends_it() {
+    let mut script = Script::connected();
+    let mut open = greeting(None);
+    // Gives the capability a code of private use.
+    let at = open.windows(3).rposition(|it| it == [2, 0, 65]).unwrap();
+    open[at] = 240;
+    script.send(&open);
+    script.edge.set_level(3);
+    let mut survives = |change: fn(&mut PeerPlan)| {
+        let mut plan = script.edge.plan().clone();
+        change(&mut plan.tables.get_mut(&TableId::OWN).unwrap().peers[0]);
+        script.edge.set_plan(Some(plan));
+        script.send(&[]);
+        script.edge.sessions(script.now)[0].peer.state == "established"
+    };
+    assert!(survives(|peer| peer.options.beyond_link = list("0.0.0.0/0")));
+    assert!(!survives(|peer| peer.options.allowas_in = 1));
+}

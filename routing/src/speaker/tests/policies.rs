@@ -67,3 +67,17 @@ fn any_external_as_excludes_the_own() {
         );
     }
 }
+
+#[test]
+fn any_external_as_with_a_local_as_excludes_both_own_ones() {
+    for (other, is_external) in [(65002, true), (65001, false), (65009, false)] {
+        let mut configs = star(&[65001, other]);
+        configs[0].peers[0].asn = ANY_EXTERNAL_AS;
+        configs[0].peers[0].local_as = Some(65009);
+        configs[1].peers[0].asn = 65009;
+        let mut network = Network::new(configs, 1);
+        network.run(1);
+        assert_eq!(network.is_established(), is_external, "{other}");
+        assert_eq!(network.peer(0).asn == other, is_external, "{other}");
+    }
+}
