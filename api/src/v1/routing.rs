@@ -1,12 +1,14 @@
 //! The routers of the nodes: their routes, their neighbours and their BGP sessions.
 
-use super::input::{Query, page_size, parse_optional};
-use crate::access::Caller;
-use crate::problem::Problem;
+use super::input::{Path, Query, page_size, parse_optional};
+use crate::access::{Caller, Operator};
+use crate::problem::{Problem, ProblemKind};
 use crate::state::Api;
 use axum::Json;
 use axum::extract::State;
-use nearstate_control::{BgpReport, NeighboursReport, RoutesReport};
+use nearstate_control::{
+    BgpReport, NeighboursReport, OrderedSessions, RoutesReport, SessionError, SessionOrder,
+};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -17,6 +19,8 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
         .routes(routes!(list_routes))
         .routes(routes!(list_neighbours))
         .routes(routes!(get_bgp))
+        .routes(routes!(clear_sessions))
+        .routes(routes!(shut_sessions, unshut_sessions))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -82,4 +86,83 @@ async fn list_neighbours(
 #[utoipa::path(get, path = "/v1/bgp", responses((status = OK, body = BgpReport)))]
 async fn get_bgp(State(api): State<Api>, _: Caller) -> Result<Json<BgpReport>, Problem> {
     Ok(Json(api.client().bgp(None).await?))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct SessionsQuery {
+    /// Only the own sessions of the node with this name.
+    node: Option<String>,
+    /// The sessions of this customer instead of those of the cluster.
+    tenant: Option<String>,
+}
+
+impl SessionsQuery {
+    async fn order(
+        self,
+        api: &Api,
+        caller: &Caller,
+        order: SessionOrder,
+        peer: &str,
+    ) -> Result<Json<OrderedSessions>, Problem> {
+        let verb = format!("{order:?}").to_lowercase();
+        let flags = [("--only", &self.node), ("--tenant", &self.tenant)].into_iter();
+        let flags = flags.filter_map(|(flag, it)| Some(format!(" {flag} {}", it.as_ref()?)));
+        let words = format!("bgp {verb} {peer}{}", String::from_iter(flags));
+        let work = async {
+            let client = api.client().within_named(self.tenant.as_deref()).await?;
+            client.order_sessions(order, peer, self.node.as_deref()).await.map_err(|it| match it {
+                SessionError::Request(error) => error.into(),
+                SessionError::Records(error) => error.into(),
+                error => Problem::new(ProblemKind::NotFound, error),
+            })
+        };
+        api.audited(caller, &words, work).await.map(Json)
+    }
+}
+
+/// Ends the sessions with a peer or on an attachment, so that new ones begin at once.
+#[utoipa::path(
+    post, path = "/v1/bgp/{peer}/clear", security(("token" = ["operator"])),
+    params(("peer" = String, Path, example = "192.0.2.1"), SessionsQuery),
+    responses((status = OK, body = OrderedSessions))
+)]
+async fn clear_sessions(
+    State(api): State<Api>,
+    Operator(caller): Operator,
+    Path(peer): Path<String>,
+    Query(query): Query<SessionsQuery>,
+) -> Result<Json<OrderedSessions>, Problem> {
+    query.order(&api, &caller, SessionOrder::Clear, &peer).await
+}
+
+/// Ends the sessions with a peer or on an attachment, and allows no new ones.
+#[utoipa::path(
+    put, path = "/v1/bgp/{peer}/shut", security(("token" = ["operator"])),
+    params(("peer" = String, Path, example = "192.0.2.1"), SessionsQuery),
+    responses((status = OK, body = OrderedSessions))
+)]
+async fn shut_sessions(
+    State(api): State<Api>,
+    Operator(caller): Operator,
+    Path(peer): Path<String>,
+    Query(query): Query<SessionsQuery>,
+) -> Result<Json<OrderedSessions>, Problem> {
+    query.order(&api, &caller, SessionOrder::Shut, &peer).await
+}
+
+/// Allows shut sessions again.
+#[utoipa::path(
+    delete, path = "/v1/bgp/{peer}/shut", security(("token" = ["operator"])),
+    params(("peer" = String, Path, example = "192.0.2.1"), SessionsQuery),
+    responses((status = OK, body = OrderedSessions))
+)]
+async fn unshut_sessions(
+    State(api): State<Api>,
+    Operator(caller): Operator,
+    Path(peer): Path<String>,
+    Query(query): Query<SessionsQuery>,
+) -> Result<Json<OrderedSessions>, Problem> {
+    query.order(&api, &caller, SessionOrder::Unshut, &peer).await
 }

@@ -272,6 +272,7 @@ impl MemberStatus {
             (!hops.is_empty()).then_some(NodeFault::SilentNextHops(hops)),
             (self.counter("bgp_announces_nothing") > 0).then_some(NodeFault::AnnouncesNothing),
             (self.counter("attachments_misplaced") > 0).then_some(NodeFault::Misplaced),
+            (self.counter("ports_blocked") > 0).then_some(NodeFault::PortBlocked),
             (self.counter("uplinks_down") > 0).then_some(NodeFault::UplinkDown),
             (sessions > 0).then_some(NodeFault::SessionsDown(sessions)),
             (of_edge > 0).then_some(NodeFault::EdgeSessionsDown(of_edge)),
@@ -322,6 +323,7 @@ enum NodeFault {
     InterfacesDown(u64),
     SilentNextHops(Vec<SilentNextHop>),
     Misplaced,
+    PortBlocked,
     UplinkDown,
     AnnouncesNothing,
     SessionsDown(u64),
@@ -347,6 +349,7 @@ impl NodeFault {
             Self::InterfacesDown(_) => "its interfaces are down".to_owned(),
             Self::AnnouncesNothing => "it announces no routes by BGP".to_owned(),
             Self::Misplaced => "its attachments do not fit the zones or the uplinks".to_owned(),
+            Self::PortBlocked => "one of its links is up, but passes no frames".to_owned(),
             Self::UplinkDown => "an uplink is down".to_owned(),
             Self::SessionsDown(peers) => format!("it has no BGP session with {peers} of its peers"),
             Self::EdgeSessionsDown(peers) => {
@@ -384,6 +387,7 @@ impl NodeFault {
             Self::EdgeTablesFull | Self::EdgeProblems => "Run `nearstate edge tables` for details.",
             Self::EdgeUnreadable => "Give it the program of the other nodes.",
             Self::Misplaced => "Its log names them.",
+            Self::PortBlocked => "Its log names the attachment. Check that port of the switch.",
             Self::UplinkDown => {
                 "Its log names it. Check its `probes`, and its default route in `nearstate routes`."
             }

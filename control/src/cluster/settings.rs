@@ -522,9 +522,25 @@ impl ClusterClient {
         if let Ok(mut chain) = document.chain()
             && self.fetch_all(&mut chain).await.is_ok()
         {
+            warnings.extend(self.unknown_uplinks(&chain).await);
             warnings.extend(blocking(move || warnings::of_chain(&chain)).await);
         }
         warnings
+    }
+
+    /// Warns of the uplinks that no node has an attachment for.
+    async fn unknown_uplinks(&self, chain: &ChainConfig) -> Vec<String> {
+        if chain.uplinks.is_empty() {
+            return Vec::new();
+        }
+        let Ok(report) = self.neighbours(None, 1).await else { return Vec::new() };
+        let is_known =
+            |name: &String| report.attachments.iter().any(|it| it.attachment.name == *name);
+        let unknown = chain.uplinks.iter().map(|it| &it.attachment).filter(|it| !is_known(it));
+        let words = |name| {
+            format!("no node has the attachment {name:?} of an uplink: see `nearstate neighbours`")
+        };
+        unknown.map(words).collect()
     }
 }
 

@@ -7,6 +7,7 @@ use nearstate_nf_node::config::tenant::DEFAULT_TENANT;
 use nearstate_nf_node::service::routing_state::sessions::{SessionChoice, SessionQuestion};
 use serde::Serialize;
 use std::net::IpAddr;
+use utoipa::ToSchema;
 
 /// What an operator does with a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +22,7 @@ pub enum SessionOrder {
 }
 
 /// The nodes that an order for sessions concerns.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct OrderedSessions {
     /// The nodes that have the peer.

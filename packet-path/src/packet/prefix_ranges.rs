@@ -1,7 +1,8 @@
 //! Finds the longest of a fixed list of prefixes that holds an address.
 //!
 //! The prefixes cut the addresses into ranges, and a binary search finds the range. That is as fast
-//! as a scan for three prefixes, and takes eight steps for a hundred.
+//! as a scan for three prefixes, and takes eight steps for a hundred. So more IPv4 ranges also get
+//! a trie, which takes at most four.
 
 use crate::packet::prefix::Prefix;
 use nearstate_store::Address;
@@ -31,10 +32,56 @@ impl<K: Ord> Ranges<K> {
     }
 }
 
+/// Fewer ranges are searched faster without a trie.
+const TRIE_RANGES_MIN: usize = 9;
+/// A larger trie would push flows out of the processor's cache. A node has 512 bytes.
+const TRIE_NODES_MAX: usize = 128;
+const IS_NODE: u16 = 1 << 15;
+
+/// A trie by octets. A cell has the number of a node, a prefix's position plus 1, or 0.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Trie(Vec<[u16; 256]>);
+
+impl Trie {
+    fn of(ranges: &Ranges<u32>) -> Option<Self> {
+        let mut trie = (ranges.starts.len() >= TRIE_RANGES_MIN).then(Self::default)?;
+        trie.cell(ranges, 0, u32::MAX).map(|_| trie)
+    }
+
+    /// Returns the cell for a network, and adds the nodes below it. `None` if they do not fit.
+    fn cell(&mut self, ranges: &Ranges<u32>, first: u32, hosts: u32) -> Option<u16> {
+        let next = ranges.starts.get(ranges.starts.partition_point(|start| *start <= first));
+        if next.is_none_or(|start| *start > first | hosts) {
+            let leaf = ranges.find(&first).map_or(0, |at| at + 1);
+            return u16::try_from(leaf).ok().filter(|it| *it < IS_NODE);
+        }
+        let node = Some(self.0.len()).filter(|it| *it < TRIE_NODES_MAX)?;
+        self.0.push([0; 256]);
+        let rest = hosts >> 8;
+        for octet in 0..256 {
+            self.0[node][octet as usize] = self.cell(ranges, first + octet * (rest + 1), rest)?;
+        }
+        Some(IS_NODE | node as u16)
+    }
+
+    #[inline]
+    fn find(&self, octets: [u8; 4]) -> Option<u32> {
+        let mut cell = IS_NODE;
+        for octet in octets {
+            cell = self.0.get(usize::from(cell - IS_NODE))?[usize::from(octet)];
+            if cell < IS_NODE {
+                break;
+            }
+        }
+        u32::from(cell).checked_sub(1)
+    }
+}
+
 /// An index of a list of prefixes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PrefixRanges {
     v4: Ranges<u32>,
+    trie: Option<Trie>,
     v6: Ranges<u128>,
     /// For each prefix, the position of the next shorter one that holds it.
     parents: Vec<Option<u32>>,
@@ -50,11 +97,11 @@ impl PrefixRanges {
             sorted.sort_by_key(|(_, prefix)| (*prefix.span().start(), prefix.length()));
             index.add_sorted(&sorted, is_v4);
         }
-        index
+        Self { trie: Trie::of(&index.v4), ..index }
     }
 
     fn add_sorted(&mut self, sorted: &[(u32, &Prefix)], is_v4: bool) {
-        let Self { v4, v6, parents } = self;
+        let Self { v4, v6, parents, .. } = self;
         let mut start = |at: u128, longest| match is_v4 {
             true => v4.start(at as u32, longest),
             false => v6.start(at, longest),
@@ -78,9 +125,10 @@ impl PrefixRanges {
     /// Returns the position of the longest prefix that holds an address.
     #[inline]
     pub(crate) fn longest(&self, address: &Address) -> Option<usize> {
-        let found = match address.ipv4() {
-            Some(v4) => self.v4.find(&v4.to_bits()),
-            None => self.v6.find(&address.bits()),
+        let found = match (address.ipv4(), &self.trie) {
+            (Some(v4), Some(trie)) => trie.find(v4.octets()),
+            (Some(v4), None) => self.v4.find(&v4.to_bits()),
+            (None, _) => self.v6.find(&address.bits()),
         };
         found.map(|at| at as usize)
     }
@@ -119,7 +167,7 @@ mod tests {
     proptest! {
         #[test]
         fn the_index_finds_what_a_scan_finds(
-            drawn in prop::collection::vec((address(), 0..=128u8), 0..12),
+            drawn in prop::collection::vec((address(), 0..=128u8), 0..40),
             to in address(),
         ) {
             let prefix = |(address, length): (IpAddr, u8)| {

@@ -80,6 +80,12 @@ impl Routes {
         place.0.and_then(|at| self.has_own.get(at)).is_none_or(|has_own| *has_own)
     }
 
+    /// Returns the route of the longest prefix, if that has no other one.
+    #[inline(always)]
+    pub(super) fn only(&self, place: Place) -> Option<&Route> {
+        if let [only] = &**self.groups.get(place.0?)? { Some(only) } else { None }
+    }
+
     /// Returns the best of those routes to a destination that the caller admits.
     #[inline]
     pub(super) fn best(

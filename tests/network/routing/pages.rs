@@ -99,9 +99,16 @@ fn one_switch_sees_one_move_for_each_failover_also_if_backups_forward() {
     fabric.sh(NODES, &format!("ip link set {first}-eth1 up"));
     fabric.until_said(&format!("neighbours --only {first}"), "backup", 2);
     let second = after_moves(&fabric, 1);
-    fabric.ask(&format!("drain {second} --withdraw"));
-    fabric.running.remove(&after_moves(&fabric, 2));
-    assert_ne!(after_moves(&fabric, 3), second);
+    // The port keeps its carrier.
+    fabric.sh(NODES, &format!("ip link set {second}-eth1 nomaster"));
+    after_moves(&fabric, 2);
+    fabric.until_said("status --json", "\"ports_blocked\": 1", 1);
+    fabric.sh(NODES, &format!("ip link set {second}-eth1 master inside"));
+    fabric.until_said("status", "passes no frames", 0);
+    let third = after_moves(&fabric, 2);
+    fabric.ask(&format!("drain {third} --withdraw"));
+    fabric.running.remove(&after_moves(&fabric, 3));
+    assert_ne!(after_moves(&fabric, 4), third);
 }
 
 #[test]
@@ -205,6 +212,8 @@ fn two_providers_share_the_hosts_and_a_dead_one_loses_its_mappings() {
     let share = on_cable(5000);
     assert!((8..=12).contains(&share), "{share}");
     fabric.write("chain", &format!("{}backup = true", &tables[tables.find("[chain]").unwrap()..]));
+    fabric.sh(NODES, "sed 's/attachment = .cable/&s/' chain >typo");
+    fabric.until_said("config diff typo", "no node has the attachment \"cables\"", 1);
     fabric.ask("config apply chain");
     assert_eq!(on_cable(5002), 0);
 

@@ -53,6 +53,21 @@ fn routes_neighbours_and_sessions_are_seen_everywhere() {
     let metrics = request(&format!("{ip}:9464"), "GET /metrics");
     let series = r#"nearstate_bgp_session_up{attachment="outside",peer="192.0.2.1"} 0"#;
     assert!(metrics.contains(series) && !metrics.contains("nearstate_bfd_"), "{metrics}");
+
+    assert_eq!(client.call("PUT /v1/bgp/outside/shut").status, 403);
+    let operator = client.with_token(&output(&node, "token create hand --role operator"));
+    for line in
+        ["POST /v1/bgp/192.0.2.1/clear", "PUT /v1/bgp/outside/shut", "DELETE /v1/bgp/outside/shut"]
+    {
+        assert_eq!(operator.call(line).json(200)["nodes"][0], "n1");
+    }
+    for line in [
+        "DELETE /v1/bgp/outside/shut",
+        "POST /v1/bgp/inside/clear",
+        "PUT /v1/bgp/outside/shut?tenant=x",
+    ] {
+        assert_eq!(operator.call(line).status, 404, "{line}");
+    }
 }
 
 #[test]

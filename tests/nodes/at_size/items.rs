@@ -153,7 +153,8 @@ pub(super) fn router(node: usize) -> String {
          [router.outside]\naddresses = ['192.0.2.2/24']\nnode-addresses = ['192.0.2.1{node}']\n\
          routes = ['default via 192.0.2.254']\nneighbours = ['192.0.2.254 at 02:00:00:00:00:01']\n\
          {MAC}\n[router.bgp]\nas = 65001\n\
-         peer = [{{ address = '192.0.2.1', as = 65000, accept = ['all'], announce = ['pools'] }}]\n"
+         peer = [{{ address = '192.0.2.1', as = 65000, announce = ['pools'], \
+         accept = ['deny all path ^64999', 'all path ^65000 set local-preference 200'] }}]\n"
     )
 }
 

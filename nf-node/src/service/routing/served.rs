@@ -6,7 +6,9 @@ use crate::config::router::side_name;
 use crate::router::layout::{Attachment, BfdStanding, Layout, SilentHop};
 use crate::router::neighbours::Station;
 use core::fmt;
+use core::net::IpAddr;
 use nearstate_placement::Side;
+use nearstate_routing::fib::{Fib, Search};
 use nearstate_routing::{Announce, Family, IpNet, Neighbour, Offer, PeerConfig, Supply};
 use nearstate_store::TenantId;
 use std::collections::BTreeMap;
@@ -29,7 +31,7 @@ impl fmt::Display for Unserved {
             }
             Self::UplinkDown => "its uplink is down",
             Self::OtherUplink => "it belongs to another uplink",
-            Self::DeadRoute => "its link or next hop is down",
+            Self::DeadRoute => "its route is gone, or its link or next hop is down",
             Self::LeadsBack => "its route leads back to this peer",
         })
     }
@@ -58,6 +60,11 @@ pub(super) struct Reachability<'a> {
     pub(super) silent: &'a [SilentHop],
     /// Returns the next hops of the learned routes to exactly one prefix, the best first.
     pub(super) learned: &'a dyn Fn(IpNet) -> Vec<Station>,
+    /// Returns the next hops of the first learned routes within a prefix.
+    pub(super) learned_within: &'a dyn Fn(IpNet) -> Vec<Station>,
+    pub(super) table: &'a Fib,
+    /// The named prefixes that have had a learned route, with its side.
+    pub(super) once_learned: &'a BTreeMap<IpNet, Side>,
 }
 
 impl Reachability<'_> {
@@ -84,13 +91,68 @@ impl Reachability<'_> {
             && self.layout.attachment(station.attachment).is_some_and(|it| self.is_up(it))
     }
 
+    fn side_at(&self, hop: Station) -> Option<Side> {
+        self.side_of(self.layout.attachment(hop.attachment)?)
+    }
+
+    /// Whether the longest live route on a side leads to an address, as the router chooses it.
+    fn reaches(&self, side: Side, to: IpAddr, is_recursive: bool) -> bool {
+        let has_it =
+            |it: &&Attachment| it.config.addresses.iter().any(|it| it.network.holds(&to.into()));
+        if let Some(attachment) = self.on(side).find(has_it) {
+            return self.is_alive(Station::new(attachment.id, to.into()));
+        }
+        let fixed = self.on(side).flat_map(|Attachment { id, config, .. }| {
+            let routes = config.routes.iter().filter(move |it| it.to.holds(&to.into()));
+            routes.filter(|it| it.is_blackhole() || self.is_alive(Station::new(*id, it.via.into())))
+        });
+        let fixed = fixed.max_by_key(|it| it.to.length());
+        let usable = |it: Neighbour| {
+            let hop = Station::from(it);
+            let works = self.side_at(hop) == Some(side)
+                && if it.link.is_far() {
+                    is_recursive && self.works(hop)
+                } else {
+                    self.is_alive(hop)
+                };
+            (works || hop.is_blackhole()).then_some(hop)
+        };
+        let length_min = fixed.map_or(0, |it| it.to.length() + 1);
+        match self.table.search(Search { destination: to, length_min, flow: &|| 0 }, usable) {
+            Some(learned) => !learned.via.is_blackhole(),
+            None => fixed.is_some_and(|it| !it.is_blackhole()),
+        }
+    }
+
+    /// Whether a next hop is alive, and resolves if a peer beyond the link has named it.
+    fn works(&self, hop: Station) -> bool {
+        let via = hop.address.ip();
+        let is_far = |it: &Supply| {
+            it.peer.link.is_far() && Station::from(Neighbour { address: it.via, ..it.peer }) == hop
+        };
+        match self.side_at(hop).filter(|_| self.supply.iter().any(is_far)) {
+            Some(side) => self.reaches(side, via, false),
+            None => self.is_alive(hop),
+        }
+    }
+
+    /// Returns `once_learned` for the next decision.
+    pub(super) fn learned_by_now(&self) -> BTreeMap<IpNet, Side> {
+        let lines = self.settings.speaker.peers.iter().flat_map(|it| &it.announce);
+        let with_side = |line: &Announce| {
+            let Announce::Prefix(prefix) = *line else { return None };
+            let known = self.once_learned.get(&prefix).copied();
+            Some((prefix, known.or_else(|| self.side_at(*(self.learned)(prefix).first()?))?))
+        };
+        lines.filter_map(with_side).collect()
+    }
+
     fn way_of_peer(&self, peer: &PeerConfig, family: Family) -> Reach {
-        // The session itself proves that a route leads to a far peer.
         let works = |it: &Supply| {
             let hop = Station::from(Neighbour { address: it.via, ..it.peer });
             (it.peer, it.family) == (peer.neighbour, family)
                 && !hop.is_blackhole()
-                && (it.peer.link.is_far() || self.is_alive(hop))
+                && self.works(hop)
         };
         let has_default = || {
             (self.learned)(family.default_route())
@@ -239,7 +301,7 @@ impl Reachability<'_> {
         }
     }
 
-    /// Checks the routes to exactly a prefix that the settings name. A prefix without any is the
+    /// Checks the routes to exactly a prefix that the settings name. One that never had any is the
     /// operator's summary.
     fn why_no_route(&self, to: &Audience<'_>, prefix: IpNet) -> Option<Unserved> {
         let mut of_chain = self.stock.pools.iter().chain(&self.stock.services);
@@ -257,11 +319,28 @@ impl Reachability<'_> {
             );
         }
         hops.extend((self.learned)(prefix));
-        hops.first()?;
-        match hops.into_iter().find(|hop| hop.is_blackhole() || self.is_alive(*hop)) {
-            None => Some(Unserved::DeadRoute),
-            Some(best) => (best == to.peer.neighbour.into()).then_some(Unserved::LeadsBack),
+        if hops.is_empty() {
+            let side = self.once_learned.get(&prefix).filter(|it| **it != to.side)?;
+            let serves = |hop| self.side_at(hop) == Some(*side) && self.works(hop);
+            let is_served = self.reaches(*side, prefix.addr(), true)
+                || (self.learned_within)(prefix).into_iter().any(serves);
+            return (!is_served).then_some(Unserved::DeadRoute);
         }
+        match hops.into_iter().find(|hop| hop.is_blackhole() || self.works(*hop)) {
+            None => Some(Unserved::DeadRoute),
+            Some(best) => {
+                let peer = to.peer.neighbour.into();
+                let shares = self.is_alive(peer)
+                    && [best, peer].iter().all(|it| self.has_weight(prefix, *it));
+                (best == peer || shares).then_some(Unserved::LeadsBack)
+            }
+        }
+    }
+
+    fn has_weight(&self, prefix: IpNet, hop: Station) -> bool {
+        let mut routes =
+            self.layout.attachment(hop.attachment).into_iter().flat_map(|it| &it.config.routes);
+        routes.any(|it| it.weight > 0 && it.via == hop.address.ip() && network(&it.to) == prefix)
     }
 }
 
@@ -298,6 +377,9 @@ mod tests {
         supply: &'static [Family],
         silent: &'static [&'static str],
         is_unplugged: bool,
+        /// The next hop of the peer outside, if that peer is beyond the link.
+        far_hop: Option<&'static str>,
+        was_learned: bool,
     }
 
     impl Case {
@@ -324,7 +406,11 @@ mod tests {
         }
 
         fn verdict(self) -> String {
-            let peers = ["10.0.0.2", "192.0.2.1"].map(|it| Neighbour::from(station(it)));
+            let mut peers = ["10.0.0.2", "192.0.2.1"].map(|it| Neighbour::from(station(it)));
+            if self.far_hop.is_some() {
+                peers[1].link = peers[1].link.far();
+            }
+            let named = self.announce.parse().into_iter().filter(|_| self.was_learned);
             let mut settings = SpeakerSettings::default();
             for peer in peers {
                 let mut config = PeerConfig::new(peer, 2, peer.address);
@@ -341,7 +427,7 @@ mod tests {
             let supply = self.supply.iter().map(|&family| Supply {
                 peer: peers[1],
                 family,
-                via: peers[1].address,
+                via: self.far_hop.map_or(peers[1].address, |it| it.parse().unwrap()),
             });
             let silent = self
                 .silent
@@ -354,6 +440,9 @@ mod tests {
                 supply: &Vec::from_iter(supply),
                 silent: &Vec::from_iter(silent),
                 learned: &|_| Vec::new(),
+                learned_within: &|_| Vec::new(),
+                table: &nearstate_routing::FibWriter::new().reader(),
+                once_learned: &named.map(|it| (it, Side::Inside)).collect(),
             };
             let offer = Offer {
                 can_forward: true,
@@ -371,12 +460,23 @@ mod tests {
     fn a_node_needs_a_link_on_each_side_and_live_routes_where_it_learns_them() {
         let needy = Case { is_needed: true, ..Case::default() };
         let supplied = Case { supply: &[Family::Ipv4], ..needy };
-        for case in [Case::default(), supplied, Case { routes: "'default via 192.0.2.9'", ..needy }]
+        let far =
+            Case { far_hop: Some("10.9.0.1"), routes: "'10.9.0.0/16 via 192.0.2.9'", ..supplied };
+        for case in
+            [Case::default(), supplied, far, Case { routes: "'default via 192.0.2.9'", ..needy }]
         {
             assert_eq!(case.verdict(), "{} {}");
         }
         for case in [
             needy,
+            Case { silent: &["192.0.2.9"], ..far },
+            Case { far_hop: Some("10.8.0.1"), ..far },
+            Case {
+                far_hop: Some("192.0.2.7"),
+                silent: &["192.0.2.7"],
+                routes: "'192.0.0.0/8 via 192.0.2.9'",
+                ..far
+            },
             Case { routes: "'10.9.0.0/16 via 192.0.2.9'", ..needy },
             Case { silent: &["192.0.2.1"], ..supplied },
         ] {
@@ -409,11 +509,28 @@ mod tests {
                 "{10.1.0.0/16: DeadRoute} {10.1.0.0/16: DeadRoute}",
             ),
             (case("10.0.0.0/8", &["10.0.0.2"]), "{} {}"),
+            (Case { was_learned: true, ..case("10.2.0.0/24", &[]) }, "{} {10.2.0.0/24: DeadRoute}"),
+            (Case { was_learned: true, ..case("10.1.2.0/24", &[]) }, "{} {}"),
             (case("pools", &[]), "{} {}"),
             (case("pools", &["192.0.2.1"]), "{} {198.19.0.1/32: UplinkDown}"),
             (case("services", &[]), "{} {198.19.1.1/32: OtherUplink}"),
         ] {
             assert_eq!(case.verdict(), wanted);
         }
+    }
+
+    #[test]
+    fn a_route_leads_back_only_if_its_best_live_hop_is_the_peer() {
+        let verdict = |routes, silent| {
+            Case { routes, announce: "10.9.0.0/16", silent, ..Case::default() }.verdict()
+        };
+        let peer_first = "'10.9.0.0/16 via 192.0.2.1', '10.9.0.0/16 via 192.0.2.9'";
+        let peer_last = "'10.9.0.0/16 via 192.0.2.9', '10.9.0.0/16 via 192.0.2.1'";
+        assert_eq!(verdict(peer_first, &[]), "{} {10.9.0.0/16: LeadsBack}");
+        assert_eq!(verdict(peer_first, &["192.0.2.1"]), "{} {}");
+        assert_eq!(verdict(peer_last, &[]), "{} {}");
+        let shared = "'10.9.0.0/16 via 192.0.2.9 weight 1', '10.9.0.0/16 via 192.0.2.1 weight 1'";
+        assert_eq!(verdict(shared, &[]), "{} {10.9.0.0/16: LeadsBack}");
+        assert_eq!(verdict(peer_last, &["192.0.2.9"]), "{} {10.9.0.0/16: LeadsBack}");
     }
 }

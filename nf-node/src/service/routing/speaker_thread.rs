@@ -11,9 +11,10 @@ use crate::router::peers::Exchange;
 use core::net::Ipv4Addr;
 use core::time::Duration;
 use crossbeam::channel::{self, Receiver, Sender, TryRecvError};
+use nearstate_placement::Side;
 use nearstate_routing::fib::HOPS_MAX;
 use nearstate_routing::{
-    FibWriter, Instant, IpNet, LinkId, Neighbour, Offer, PeerReport, RouteQuery, Speaker,
+    Fib, FibWriter, Instant, IpNet, LinkId, Neighbour, Offer, PeerReport, RouteQuery, Speaker,
 };
 use nearstate_store::Doorbell;
 use nearstate_store::host::clock::boot_now;
@@ -76,6 +77,8 @@ impl SpeakerThread {
         let (orders, inbox) = channel::unbounded();
         let settings = SpeakerSettings::default();
         let worker = SpeakerWorker {
+            table: fib.reader(),
+            once_learned: BTreeMap::new(),
             speaker: Speaker::new(settings.speaker.clone(), fib, seed, now()),
             settings,
             wiring,
@@ -116,6 +119,8 @@ pub(crate) struct SpeakerWorker {
     exchange: Arc<Exchange>,
     publisher: watch::Sender<Arc<BgpStatus>>,
     bfd: BTreeMap<Station, SeenBfd>,
+    table: Arc<Fib>,
+    once_learned: BTreeMap<IpNet, Side>,
     is_leaving: bool,
     look_at: Instant,
 }
@@ -238,7 +243,8 @@ impl SpeakerWorker {
         let shut = self.wiring.shut.borrow().iter().flat_map(|it| self.peers_named(it)).collect();
         self.speaker.set_shut(now, &shut);
         self.wiring.stock.mark_unchanged();
-        let Decision { obstacle, offer, unserved } = self.decide();
+        let Decision { obstacle, offer, unserved, once_learned } = self.decide();
+        self.once_learned = once_learned;
         let withheld = unserved.iter().map(|(peer, all)| (*peer, all.keys().copied().collect()));
         self.speaker.set_offer_without(offer, withheld.collect());
         log_unserved(&self.publisher.borrow().unserved, &unserved);
@@ -273,7 +279,10 @@ impl SpeakerWorker {
             settings,
             supply,
             silent,
-            learned: &|it| self.hops_of(it),
+            learned: &|prefix| self.hops_within(prefix, |it| it.parse() == Ok(prefix)),
+            learned_within: &|prefix| self.hops_within(prefix, |_| true),
+            table: &self.table,
+            once_learned: &self.once_learned,
         };
         let wish = self.is_leaving.then_some(Obstacle::Leaving).or(layout
             .board
@@ -293,16 +302,20 @@ impl SpeakerWorker {
             pools_by_link: stock.pools_by_uplink.iter().filter_map(on_link).collect(),
             services: services.clone(),
         };
-        Decision { obstacle, unserved: ways.unserved(&offer), offer }
+        Decision {
+            obstacle,
+            unserved: ways.unserved(&offer),
+            offer,
+            once_learned: ways.learned_by_now(),
+        }
     }
 
-    /// Returns the next hops of the learned routes to exactly one prefix.
-    fn hops_of(&self, prefix: IpNet) -> Vec<Station> {
+    /// Returns the next hops of the learned routes within a prefix that a filter takes.
+    fn hops_within(&self, prefix: IpNet, takes: impl Fn(&str) -> bool) -> Vec<Station> {
         let mut query = RouteQuery::new(HOPS_MAX);
         query.within = Some(prefix);
-        let exact =
-            self.speaker.routes(&query).into_iter().filter(|it| it.prefix.parse() == Ok(prefix));
-        exact.map(|it| Neighbour { link: LinkId(it.link), address: it.via }.into()).collect()
+        let taken = self.speaker.routes(&query).into_iter().filter(|it| takes(&it.prefix));
+        taken.map(|it| Neighbour { link: LinkId(it.link), address: it.via }.into()).collect()
     }
 
     /// Returns the peers with an address, or on the attachment with a name.
@@ -326,6 +339,7 @@ struct Decision {
     obstacle: Option<Obstacle>,
     offer: Offer,
     unserved: AllUnserved,
+    once_learned: BTreeMap<IpNet, Side>,
 }
 
 /// Logs one example for each new reason of each peer.

@@ -47,9 +47,8 @@ impl Router {
                 may_go_far && self.transport_to(edge).is_some_and(is_alive)
             }
             Way::Table(_) => may_go_far,
-            // The VRF itself resolves a next hop that is off its links.
-            Way::Neighbour(_) => {
-                customer.live_station(way).is_some() || customer.station_of(way).is_none()
+            Way::Neighbour(via) => {
+                customer.live_station(way).is_some() || customer.reaches_by_routes(via)
             }
             Way::Own => !customer.has_dead_route(to),
             Way::Core { .. } => true,
@@ -83,6 +82,9 @@ impl Router {
             Some(Way::Table(table)) => {
                 return self.pass_to_table(now, TenantId(table.0), frame, pool);
             }
+            Some(way @ Way::Neighbour(via)) => customer
+                .station_of(way)
+                .or_else(|| customer.hop_inside_to(via, &to, &|| frame.flow_hash())),
             way => way.and_then(|way| customer.station_of(way)),
         };
         frame.set_mark(Mark { is_on_own_wire: true, ..mark });

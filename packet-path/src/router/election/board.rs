@@ -3,6 +3,10 @@
 use crate::frame::{LINKS_MAX, LinkNumber, Wire};
 use core::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
+use tokio::sync::Notify;
+
+/// Marks the duty on a wire that passes no frames.
+const IS_BLOCKED: u8 = 0x80;
 
 /// The nodes that take part in the election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +52,9 @@ pub struct ElectionBoard {
     fitness: AtomicU8,
     is_drained: AtomicBool,
     is_leaving: AtomicBool,
+    is_yielding: AtomicBool,
+    /// Signals that an active node has stopped answering.
+    pub losses: Notify,
     /// Whether a backup polls this node.
     is_followed: AtomicBool,
     takeovers: AtomicU64,
@@ -60,7 +67,7 @@ pub struct ElectionBoard {
 impl Default for ElectionBoard {
     fn default() -> Self {
         let (changes, electorate, fitness, takeovers, leads) = Default::default();
-        let (is_drained, is_leaving, is_followed) = Default::default();
+        let (is_drained, is_leaving, is_yielding, is_followed, losses) = Default::default();
         let duties = (0..=u16::MAX).map(|_| AtomicU8::new(Duty::Candidate as u8)).collect();
         Self {
             changes,
@@ -68,6 +75,8 @@ impl Default for ElectionBoard {
             fitness,
             is_drained,
             is_leaving,
+            is_yielding,
+            losses,
             is_followed,
             takeovers,
             leads,
@@ -102,7 +111,7 @@ impl ElectionBoard {
     }
 
     pub(super) fn fitness(&self) -> Fitness {
-        let retires = self.is_drained() || self.is_leaving.load(Relaxed);
+        let retires = self.is_drained() || self.is_yielding() || self.is_leaving.load(Relaxed);
         [Fitness::Fit, Fitness::Unfit, Fitness::Deaf]
             [usize::from(self.fitness.load(Relaxed).max(retires.into()))]
     }
@@ -118,6 +127,18 @@ impl ElectionBoard {
 
     pub fn set_drained(&self, is_drained: bool) {
         self.note(self.is_drained.swap(is_drained, Relaxed) != is_drained);
+    }
+
+    /// Whether the node has a blocked port on a link that works at another member.
+    pub fn is_yielding(&self) -> bool {
+        self.is_yielding.load(Relaxed)
+    }
+
+    /// Returns whether this is news.
+    pub fn set_yielding(&self, is_yielding: bool) -> bool {
+        let is_new = self.is_yielding.swap(is_yielding, Relaxed) != is_yielding;
+        self.note(is_new);
+        is_new
     }
 
     /// Leaves the shared addresses to other nodes for good.
@@ -155,14 +176,20 @@ impl ElectionBoard {
     }
 
     pub fn duty(&self, wire: Wire) -> Duty {
-        let code = || usize::from(self.duties[usize::from(wire.0)].load(Relaxed));
+        let code = || usize::from(self.duties[usize::from(wire.0)].load(Relaxed) & !IS_BLOCKED);
         match self.electorate() {
             Electorate::None | Electorate::Alone => Duty::Active,
             Electorate::Several => [Duty::Candidate, Duty::Active, Duty::Backup][code()],
         }
     }
 
-    pub(super) fn set_duty(&self, wire: Wire, duty: Duty) {
-        self.set(&self.duties[usize::from(wire.0)], duty as u8);
+    /// Whether the node hears neither the other nodes of a wire any longer, nor a host.
+    pub fn is_blocked(&self, wire: Wire) -> bool {
+        self.duties[usize::from(wire.0)].load(Relaxed) & IS_BLOCKED != 0
+    }
+
+    pub(super) fn set_duty(&self, wire: Wire, duty: Duty, is_blocked: bool) {
+        let mark = if is_blocked { IS_BLOCKED } else { 0 };
+        self.set(&self.duties[usize::from(wire.0)], duty as u8 | mark);
     }
 }

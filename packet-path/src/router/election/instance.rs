@@ -5,7 +5,7 @@
 //! counted, not timed, so a pause of the node cannot shorten its wait.
 
 use super::Duty;
-use nearstate_store::Time;
+use nearstate_store::{Address, Time};
 
 /// Polls or hellos that a backup misses before it becomes a candidate.
 const MISSES_MAX: u8 = 4;
@@ -16,6 +16,8 @@ const HELLO_MS: u64 = 1000;
 const PATIENT_POLLS: u64 = 5;
 /// The same on a VLAN of a link that another node leads. That node may get the VLAN later.
 const YIELDING_MS: u64 = 500;
+/// Hellos without a frame of any node or host, after which the port counts as blocked.
+const UNHEARD_HELLOS: u8 = 2;
 pub(super) const NEVER: Time = Time(u64::MAX);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +80,13 @@ pub(super) struct Instance {
     polled_at: Time,
     /// Whether another node has been active since this one was.
     pub(super) has_predecessor: bool,
+    /// Whether the active node has stopped answering polls. The caller takes it.
+    pub(super) has_lost_active: bool,
+    /// The host that has spoken last, and the own hellos since any host or node has.
+    pub(super) last_host: Option<Address>,
+    unheard_hellos: u8,
+    /// Whether the node has ever heard another one here, also before its link went down.
+    has_met: bool,
 }
 
 impl Default for Instance {
@@ -90,6 +99,10 @@ impl Default for Instance {
             is_followed: false,
             polled_at: Time(0),
             has_predecessor: false,
+            has_lost_active: false,
+            last_host: None,
+            unheard_hellos: 0,
+            has_met: false,
         }
     }
 }
@@ -101,6 +114,20 @@ impl Instance {
             State::Backup { .. } => Duty::Backup,
             State::Active { .. } => Duty::Active,
         }
+    }
+
+    /// Whether the node once shared the link with another one, and now has it alone.
+    pub(super) fn is_left_alone(&self) -> bool {
+        self.duty() == Duty::Active && self.facts.has_polls && self.has_met && !self.is_followed
+    }
+
+    /// Whether the port has its carrier, but seems to pass no frames.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.is_left_alone() && self.unheard_hellos >= UNHEARD_HELLOS
+    }
+
+    pub(super) fn on_host(&mut self, host: Address) {
+        (self.last_host, self.unheard_hellos) = (Some(host), 0);
     }
 
     pub(super) const fn rank(&self) -> Rank {
@@ -125,7 +152,10 @@ impl Instance {
             _ if facts.is_alone => {
                 *self = Self { facts, state: State::Active { hello_at: NEVER }, ..Self::default() }
             }
-            _ if !facts.is_present => *self = Self { facts, ..Self::default() },
+            _ if !facts.is_present => {
+                let Self { has_met, last_host, .. } = *self;
+                *self = Self { facts, has_met, last_host, ..Self::default() };
+            }
             State::Absent => self.stand(now, false),
             State::Active { .. } if before.merit.leads_link && !facts.merit.leads_link => {
                 self.stand(now, false)
@@ -186,6 +216,10 @@ impl Instance {
     /// Takes a message of another node. Returns whether that node alone must get a hello.
     pub(super) fn on_message(&mut self, now: Time, kind: Kind, sender: Rank) -> bool {
         let own = self.rank();
+        if sender.node != own.node {
+            self.unheard_hellos = 0;
+            self.has_met = !self.facts.is_alone;
+        }
         match (self.state, kind) {
             _ if sender.node == own.node || self.facts.is_alone => {}
             (State::Active { .. }, Kind::Poll) => {
@@ -221,7 +255,10 @@ impl Instance {
     pub(super) fn step(&mut self, now: Time) -> Option<Kind> {
         match self.state {
             State::Absent => self.due_at = NEVER,
-            State::Backup { misses: MISSES_MAX } => self.stand(now, true),
+            State::Backup { misses: MISSES_MAX } => {
+                self.has_lost_active = self.facts.has_polls;
+                self.stand(now, true);
+            }
             State::Backup { misses } => {
                 (self.state, self.due_at) =
                     (State::Backup { misses: misses + 1 }, self.next_look(now));
@@ -243,6 +280,7 @@ impl Instance {
                     now < self.polled_at.plus_ms(PATIENT_POLLS * self.facts.poll_ms);
                 self.due_at = if self.is_followed { self.next_look(now) } else { hello_at };
                 self.state = State::Active { hello_at };
+                self.unheard_hellos = self.unheard_hellos.saturating_add(is_due.into());
                 return is_due.then_some(Kind::Hello);
             }
         }

@@ -7,6 +7,7 @@ use crate::frame::{AttachmentId, Frame, FramePool, Mark};
 use crate::packet::ends::Ends;
 use crate::packet::headers::ethernet::{EthernetFrame, MacAddress};
 use crate::router::interface::Interface;
+use crate::router::neighbours::Station;
 use crate::router::{Arrival, Output, Role, Vrf};
 use nearstate_placement::Side;
 use nearstate_store::Time;
@@ -107,12 +108,15 @@ impl Vrf {
         work: impl FnOnce(&mut Instance) -> T,
     ) -> Option<T> {
         let instance = self.elections.all.get_mut(usize::from(id.0))?;
-        let before = instance.duty();
+        let before = (instance.duty(), instance.is_blocked());
         let result = work(instance);
         if instance.due_at < self.elections.due_at.unwrap_or(NEVER) {
             self.elections.due_at = Some(instance.due_at);
         }
-        if instance.duty() != before {
+        if core::mem::take(&mut instance.has_lost_active) {
+            self.layout.board.election.losses.notify_one();
+        }
+        if (instance.duty(), instance.is_blocked()) != before {
             self.post_duty(id);
         }
         Some(result)
@@ -126,7 +130,7 @@ impl Vrf {
         let board = &self.layout.board.election;
         let instance = &mut self.elections.all[usize::from(id.0)];
         let is_active = instance.duty() == Duty::Active;
-        board.set_duty(wire, instance.duty());
+        board.set_duty(wire, instance.duty(), instance.is_blocked());
         if is_lead {
             board.set_leads(before.link, is_active);
         }
@@ -153,6 +157,11 @@ impl Vrf {
         for id in self.layout.ids() {
             self.with_instance(id, |instance| instance.recheck(Time(0)));
         }
+    }
+
+    /// Notes a message of ARP or neighbour discovery.
+    pub(in crate::router) fn note_host(&mut self, host: Station) {
+        self.with_instance(host.attachment, |instance| instance.on_host(host.address));
     }
 
     /// Takes a frame of the election. The first packet thread gets a copy of each one.
@@ -203,6 +212,7 @@ impl Vrf {
                     MacAddress::BROADCAST
                 };
                 self.send_for_instance(id, kind, to, pool);
+                self.ask_hosts_if_left_alone(now, id, pool);
             }
         }
         let Instances { all, due_at, late_at, .. } = &mut self.elections;
@@ -210,6 +220,17 @@ impl Vrf {
         if self.tenant == Mark::CLUSTER {
             *late_at = all.iter().map(Instance::late_at).min().filter(|at| *at != NEVER);
             self.layout.board.election.set_followed(late_at.is_some());
+        }
+    }
+
+    /// The answer of the last host or of a gateway shows that the fault is at the other nodes.
+    fn ask_hosts_if_left_alone(&mut self, now: Time, id: AttachmentId, pool: &mut FramePool) {
+        let instance = &self.elections.all[usize::from(id.0)];
+        if instance.is_left_alone() {
+            let host = instance.last_host.map(|it| Station::new(id, it));
+            let gateway =
+                self.layout.gateways.iter().map(|it| it.station).find(|it| it.attachment == id);
+            host.into_iter().chain(gateway).for_each(|it| self.refresh(now, it, pool));
         }
     }
 

@@ -143,6 +143,8 @@ pub struct Board {
     conflict_count: AtomicU64,
     is_outdone: AtomicBool,
     invalid_bfd_packets: AtomicU64,
+    /// Changes of next hops after which a table had as many as the router watches, or more.
+    pub full_next_hop_lists: AtomicU64,
 }
 
 impl Default for Board {
@@ -157,6 +159,7 @@ impl Default for Board {
             conflict_count: AtomicU64::new(0),
             is_outdone: AtomicBool::new(false),
             invalid_bfd_packets: AtomicU64::new(0),
+            full_next_hop_lists: AtomicU64::new(0),
         }
     }
 }

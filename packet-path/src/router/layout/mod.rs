@@ -257,7 +257,12 @@ impl Layout {
     pub fn lacking(&self, topology: &Topology) -> BTreeSet<String> {
         let uplinks = topology.uplinks.iter().filter(|it| it.is_down()).map(|it| &it.attachment);
         let cut = self.attachments().filter(|it| self.board.link(it.link).is_down);
-        cut.map(|it| &it.name).chain(uplinks).cloned().collect()
+        cut.map(|it| &it.name).chain(uplinks).chain(self.blocked()).cloned().collect()
+    }
+
+    /// Returns the attachments that have their carrier, but seem to pass no frames.
+    pub fn blocked(&self) -> impl Iterator<Item = &String> {
+        self.attachments().filter(|it| self.board.election.is_blocked(it.wire())).map(|it| &it.name)
     }
 
     /// Checks that the chain has none of the router's addresses inside, and none of this node's.

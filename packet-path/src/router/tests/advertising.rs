@@ -91,3 +91,25 @@ fn solicitations_are_answered_at_a_limited_rate() {
     }
     assert_eq!(answers, 12);
 }
+
+#[test]
+fn hosts_inside_keep_their_advertisements_beside_a_link_local_peer_with_an_address() {
+    for (name, address, lifetime_s, is_for_peer) in [
+        ("inside", "address = 'fe80::1'", 1800, false),
+        ("inside", "address = 'fe80::1'", 0, true),
+        ("inside", "", 1800, true),
+        ("outside", "address = 'fe80::1'", 1800, true),
+        ("outside", "address = '2001:db8:2::9'", 1800, false),
+    ] {
+        let text = format!(
+            "inside.addresses = ['2001:db8:1::1/64']\noutside.addresses = ['2001:db8:2::1/64']\n\
+             {name}.advertisements = {{ prefixes = [], lifetime-s = {lifetime_s} }}\n\
+             [bgp]\nas = 65001\n[[bgp.peer]]\nas = 65000\nattachment = '{name}'\n{address}"
+        );
+        let router: RouterConfig = toml::from_str(&text).unwrap();
+        for on in router.named() {
+            let wanted = is_for_peer && on.name == name;
+            assert_eq!(router.advertises_to_peer(on), wanted, "{text}");
+        }
+    }
+}

@@ -207,3 +207,25 @@ fn each_drawn_failure_moves_the_shared_address_at_most_once() {
         );
     }
 }
+
+#[test]
+fn of_two_parted_nodes_only_the_one_that_hears_no_host_has_a_blocked_port() {
+    for victim in 0..2 {
+        let mut switch = Switch { nodes: (0..2).map(Node::new).collect(), ..Switch::default() };
+        let blocked = |it: &Switch, at: usize| it.nodes[at].world.router.layout().blocked().count();
+        switch.run_ms(2000);
+        if victim == 1 {
+            // Spanning tree blocks a port that has just come up.
+            switch.nodes[victim].fault = Some(Fault::LinkDown);
+            switch.run_ms(500);
+        }
+        switch.nodes[victim].fault = Some(Fault::Partition);
+        switch.run_ms(3000);
+        assert_eq!(switch.active(), 1 - victim);
+        assert_eq!([victim, 1 - victim].map(|at| blocked(&switch, at)), [1, 0]);
+        switch.nodes[victim].world.router.layout().board.election.set_yielding(true);
+        switch.nodes[victim].fault = None;
+        assert_eq!(switch.run_ms(2000), 0);
+        assert_eq!((switch.active(), blocked(&switch, victim)), (1 - victim, 0));
+    }
+}

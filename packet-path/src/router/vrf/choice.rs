@@ -67,6 +67,17 @@ pub(crate) struct Choice {
     pub(crate) origin: Origin,
 }
 
+impl Choice {
+    #[inline(always)]
+    fn of(route: &Route, to: &Address) -> Self {
+        Self {
+            hop: Station::new(route.attachment, route.via.unwrap_or(*to)),
+            length: route.to.length(),
+            origin: if route.via.is_some() { Origin::Static } else { Origin::Connected },
+        }
+    }
+}
+
 impl From<Neighbour> for Station {
     #[inline]
     fn from(Neighbour { link, address }: Neighbour) -> Self {
@@ -84,10 +95,40 @@ impl Vrf {
     /// Returns the route of a packet that the chain sends to a side.
     #[inline(always)]
     pub(crate) fn choose(&self, side: Side, packet: &impl Leaving, to: &Address) -> Option<Choice> {
-        if !self.has_topology {
-            return self.best_for(Scope::Side(side), to, &|| packet.flow_hash());
+        if self.has_topology {
+            return self.choose_by_topology(side, packet, to);
         }
-        self.choose_by_topology(side, packet, to)
+        let place = self.layout.routes.place_of(to);
+        match self.undisputed(place, side) {
+            Some(route) if route.via.is_none() || !self.learns[side as usize] => {
+                Some(Choice::of(route, to))
+            }
+            route => self.choose_among_rivals(place, route, side, packet, to),
+        }
+    }
+
+    /// Returns the route of most packets: the only one of the longest static prefix, and alive.
+    #[inline(always)]
+    fn undisputed(&self, place: Place, side: Side) -> Option<&Route> {
+        let route = self.layout.routes.only(place)?;
+        (self.admits(Scope::Side(side), route.attachment) && !self.gateways.has_dead())
+            .then_some(route)
+    }
+
+    #[inline(never)]
+    fn choose_among_rivals(
+        &self,
+        place: Place,
+        undisputed: Option<&Route>,
+        side: Side,
+        packet: &impl Leaving,
+        to: &Address,
+    ) -> Option<Choice> {
+        let query = || Query::new(Scope::Side(side), to);
+        let flow = &|| packet.flow_hash();
+        let Some(route) = undisputed else { return self.best_at(place, Query { flow, ..query() }) };
+        self.search_learned(Query { flow, length_min: route.to.length() + 1, ..query() })
+            .or_else(|| Some(Choice::of(route, to)))
     }
 
     #[inline]
@@ -178,11 +219,7 @@ impl Vrf {
             |it: &Route| self.admits(scope, it.attachment) && it.gateway().is_none_or(&is_usable);
         let reach = |gateway| self.gateways.reach(gateway);
         let route = self.layout.routes.best(place, admits, reach, move || flow() ^ fold(to))?;
-        Some(Choice {
-            hop: Station::new(route.attachment, route.via.unwrap_or(*to)),
-            length: route.to.length(),
-            origin: if route.via.is_some() { Origin::Static } else { Origin::Connected },
-        })
+        Some(Choice::of(route, to))
     }
 
     /// A dead next hop keeps its packets only if no other route exists. They then cause errors.
@@ -223,17 +260,18 @@ impl Vrf {
     /// other side has an equally long prefix.
     #[inline(always)]
     pub(in crate::router) fn leads_back(&self, place: Place, side: Side, to: &Address) -> bool {
+        (self.learns[side as usize] || self.undisputed(place, side.opposite()).is_none())
+            && self.has_longer_route(place, side, to)
+    }
+
+    #[inline(never)]
+    fn has_longer_route(&self, place: Place, side: Side, to: &Address) -> bool {
         let [back, on] = [side, side.opposite()].map(|it| Query::new(Scope::Side(it), to));
         if !self.learns[side as usize] && self.fixed(place, back, |_| true).is_none() {
             return false;
         }
-        self.is_longer(place, back, on)
-    }
-
-    #[inline(never)]
-    fn is_longer(&self, place: Place, one: Query<'_>, other: Query<'_>) -> bool {
-        let one = one.beyond(self.best_at(place, other));
-        self.best_at(place, one).is_some_and(|it| it.length >= one.length_min)
+        let back = back.beyond(self.best_at(place, on));
+        self.best_at(place, back).is_some_and(|it| it.length >= back.length_min)
     }
 
     /// Whether an attachment has a default route with a gateway that is not known to be dead.

@@ -8,9 +8,10 @@ use crate::frame::Mark;
 use crate::router::Vrf;
 use crate::router::layout::SilentHop;
 use crate::router::neighbours::Station;
+use core::sync::atomic::Ordering::Relaxed;
 use nearstate_placement::Side;
 use nearstate_routing::edge::Way;
-use nearstate_routing::fib::{Hop, Search};
+use nearstate_routing::fib::{Hop, NEIGHBOURS_MAX, Search};
 use nearstate_routing::{Fib, Neighbour};
 use nearstate_store::Address;
 
@@ -18,6 +19,12 @@ impl Vrf {
     /// Of equal prefixes, that of the node's own speaker wins against that of the edge.
     #[inline(never)]
     pub(super) fn learned(&self, query: Query<'_>) -> Option<Choice> {
+        self.search_learned(query)
+    }
+
+    /// Does the same in the caller, which keeps the query in registers.
+    #[inline(always)]
+    pub(super) fn search_learned(&self, query: Query<'_>) -> Option<Choice> {
         let of_node = match &self.layout.exchange {
             Some(it) => self.search(
                 &it.fib,
@@ -95,6 +102,26 @@ impl Vrf {
         self.hop_of_way(Way::Neighbour(via), &Query::new(Scope::Side(Side::Outside), &via.into()))
     }
 
+    /// Whether a next hop of the edge resolves to a live neighbour.
+    #[inline(never)]
+    pub(in crate::router) fn reaches_by_routes(&self, via: core::net::IpAddr) -> bool {
+        self.station_of(Way::Neighbour(via)).is_none()
+            && self.hop_of_edge_to(via).is_some_and(|hop| !self.gateways.is_dead(hop))
+    }
+
+    /// Returns the neighbour inside that leads a flow to a recursive next hop.
+    #[inline(never)]
+    pub(in crate::router) fn hop_inside_to(
+        &self,
+        via: core::net::IpAddr,
+        to: &Address,
+        flow: &dyn Fn() -> u64,
+    ) -> Option<Station> {
+        let query = Query { flow, ..Query::new(Scope::Side(Side::Inside), to) };
+        let hop = self.resolve(&via.into(), &[Side::Inside, Side::Outside], &query)?;
+        self.admits(query.scope, hop.attachment).then_some(hop)
+    }
+
     fn tables_of_edge(&self) -> impl Iterator<Item = &Fib<Way>> {
         self.table()
             .into_iter()
@@ -128,6 +155,9 @@ impl Vrf {
                 }
             });
         }
+        if all.len() >= NEIGHBOURS_MAX && self.role == crate::router::Role::First {
+            self.layout.board.full_next_hop_lists.fetch_add(1, Relaxed);
+        }
         self.watched_changes = is_whole.then_some(changes);
         if !is_whole {
             all.extend(self.gateways.stations());
@@ -137,10 +167,13 @@ impl Vrf {
         self.follow_gateways();
     }
 
-    /// Returns the next hops that do not answer although their links are up.
+    /// Returns the next hops that do not answer, and those on links that are down.
     pub(in crate::router) fn silent_hops(&self) -> impl Iterator<Item = SilentHop> {
-        let silent = self.gateways.silent().filter(|it| !self.interface(it.attachment).is_down);
-        silent.map(|station| SilentHop { tenant: self.tenant, station })
+        let is_down = |it: &Station| self.interface(it.attachment).is_down;
+        let silent = self.gateways.silent().filter(move |it| !is_down(it));
+        silent
+            .chain(self.gateways.stations().filter(is_down))
+            .map(|station| SilentHop { tenant: self.tenant, station })
     }
 
     /// Takes over what the first router has reported, for a copy that hears no answers.

@@ -220,6 +220,7 @@ impl Vrf {
         if mac.is_group() || is_cluster || !self.may_be_neighbour(station) {
             return;
         }
+        self.note_host(station);
         let is_needed = self.requests.is_open(station) || self.is_gateway(station);
         self.neighbours.learn(now, station, mac, has_asked || is_needed);
         if self.gateways.record(now, station, Reach::Answers) {

@@ -96,6 +96,7 @@ pub(super) const CHECKS: &[Step] = steps![
     flows::end,
     feeds::add,
     // Changes of the cluster.
+    routing::shut_sessions,
     routing::change_edge,
     placement::move_slots,
     placement::drain,

@@ -150,3 +150,14 @@ pub(super) fn change_edge(site: &mut Site) {
     assert_eq!(refusal.code, Some(1));
     assert!(refusal.errors.contains(&format!("and {} more", site.tenant_flows.len() - 1)));
 }
+
+/// Shuts the sessions of a node and of a tenant, and lets them learn all routes again.
+pub(super) fn shut_sessions(site: &mut Site) {
+    let orders = ["192.0.2.1 --only n2".to_owned(), format!("10.0.0.2 --tenant {LARGE}")];
+    orders.iter().for_each(|it| drop(site.run(&format!("bgp shut {it}"))));
+    let report = site.until("bgp", |it| item(&it["speakers"], "node", "n2")["bgp"]["routes"] == 0);
+    assert_eq!(item(&report["speakers"], "node", "n1")["bgp"]["routes"], site.size.routes);
+    site.until(&format!("edge routes {ALL} --tenant {LARGE}"), |it| list(&it["paths"]).is_empty());
+    orders.iter().for_each(|it| drop(site.run(&format!("bgp unshut {it}"))));
+    load::routes(site);
+}

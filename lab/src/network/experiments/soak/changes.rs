@@ -91,7 +91,7 @@ pub(super) fn send_block(runner: &mut Runner<'_>) -> Result<String, LabError> {
 }
 
 fn drain(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<String, LabError> {
-    runner.operator.run(&format!("drain n{node}"))?;
+    runner.operator.run(&format!("drain n{node} --withdraw"))?;
     runner.watch_for(DRAINED)?;
     runner.operator.run(&format!("undrain n{node}"))?;
     Ok(format!("n{node} was drained, and takes work again"))

@@ -9,7 +9,7 @@ use super::features::active_backends;
 use super::history::{Harm, Span};
 use super::runner::Runner;
 use super::schedule::Target;
-use super::settings::{FAILOVER_MS, NOTICE_MS};
+use super::settings::{FAILOVER_MS, NOTICE_MS, SECOND_GATEWAY};
 use crate::network::address_plan::Host;
 use crate::network::error::LabError;
 use crate::network::experiments::bgp::nodes::Metrics;
@@ -56,6 +56,7 @@ pub(super) const FAULTS: &[Fault] = &[
     fault("cut link", Ends::None, cut_link, repair_link),
     fault("partition", Ends::None, cut_off, reconnect),
     fault("dead backend", Ends::None, kill_backend, start_backend),
+    fault("dead gateway", Ends::None, silence_gateway, repair_gateway),
     Fault { trial: try_slow_disk, ..fault("slow disk", Ends::None, slow_disk, free_disk) },
     Fault { trial: try_clock, ..fault("wrong clock, ahead", Ends::None, jump_ahead, jump_home) },
     Fault { trial: try_clock, ..fault("wrong clock, behind", Ends::None, jump_back, jump_home) },
@@ -144,6 +145,30 @@ fn cut_off(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<Strin
 fn reconnect(runner: &mut Runner<'_>, Target { node, .. }: Target) -> Result<String, LabError> {
     runner.lab.nft(Host::Node(node), "delete table inet partition\n")?;
     take_back(runner, node)
+}
+
+pub(super) fn set_gateway(runner: &Runner<'_>, verb: &str) -> Result<(), LabError> {
+    runner.lab.ip(Host::Outer, &format!("addr {verb} {SECOND_GATEWAY}/32 dev lo\n"))
+}
+
+fn until_gateway(runner: &Runner<'_>, is_silent: bool) -> Result<(), LabError> {
+    let metric = format!("nearstate_next_hop_silent{{side=\"outside\",address=\"{SECOND_GATEWAY}");
+    runner.nodes.iter().try_for_each(|node| {
+        until("the second gateway", || {
+            Ok(Metrics::read(node.number)?.sum(&metric) == u64::from(is_silent))
+        })
+    })
+}
+
+/// The gateway still forwards, so its flows must lose nothing while they move to the other one.
+fn silence_gateway(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
+    set_gateway(runner, "del")?;
+    until_gateway(runner, true).map(|()| format!("all nodes avoid {SECOND_GATEWAY}"))
+}
+
+fn repair_gateway(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
+    set_gateway(runner, "replace")?;
+    until_gateway(runner, false).map(|()| format!("{SECOND_GATEWAY} answers again"))
 }
 
 /// Waits until all nodes have this verdict on a backend.

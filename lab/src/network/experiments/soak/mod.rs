@@ -143,6 +143,7 @@ fn soak(
         step_began_ms: 0,
         sampled_ms: 0,
     };
+    faults::set_gateway(&runner, "replace")?;
     runner.start_nodes()?;
     let _steerers = cluster::start_steerers(lab, &runner.node(1).file())?;
     runner.set_up()?;

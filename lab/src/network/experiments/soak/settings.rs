@@ -21,6 +21,9 @@ pub(super) const NOTICE_MS: u64 = 1000;
 /// timeouts, and a third allows for a split vote.
 pub(super) const FAILOVER_MS: u64 = NOTICE_MS + 3 * ELECTION_MAX_MS;
 
+/// A further address of the outer router, which gets a part of the flows.
+pub(super) const SECOND_GATEWAY: &str = "10.3.0.253";
+
 /// The changes that have happened so far. All settings follow from this.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Variant {
@@ -117,7 +120,8 @@ fn router(node: u16, variant: &Variant) -> String {
          routes = ['{INSIDE} via {INNER}', '{INSIDE_V6} via {INNER_V6}', '{spare} via {INNER}']\n\
          [router.outside]\nnode-mac = '{outside_mac}'\n\
          addresses = ['{GATEWAY_OUTSIDE}/24', '{GATEWAY_OUTSIDE_V6}/64']\n\
-         routes = ['default via {OUTER}', 'default via {OUTER_V6}']\n"
+         routes = ['default via {OUTER} weight 2', 'default via {SECOND_GATEWAY} weight 1', \
+         'default via {OUTER_V6}']\n"
     )
 }
 

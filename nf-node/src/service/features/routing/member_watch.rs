@@ -3,7 +3,8 @@
 //! An uplink or a next hop counts as dead for the cluster only if no member reaches it.
 //!
 //! A node that lacks an attachment which another one has withdraws its routes. If all lack it, they
-//! go on, because the other attachments still work.
+//! go on, because the other attachments still work. For a blocked port it also hands the shared
+//! addresses of its other links over.
 //!
 //! The BFD peers of a member learn at once that its process has died. The kernel closes the
 //! sessions of a killed routing daemon, but knows nothing of a node's. It does close the node's
@@ -44,6 +45,36 @@ fn is_outdone(lacking: &BTreeSet<String>, others: &Standings) -> bool {
     others.values().any(|other| other.is_announcing && lacks_less(other))
 }
 
+/// Gives up the shared addresses while a port is blocked, if another member does not lack that one.
+fn yield_if_blocked(routing: &Routing, lacking: &BTreeSet<String>, others: &Standings) {
+    let layout = routing.layout();
+    let works_elsewhere = |name: &String| {
+        others.values().any(|it| it.lacking.is_subset(lacking) && !it.lacking.contains(name))
+    };
+    let blocked = layout.blocked().find(|it| lacking.contains(*it) && works_elsewhere(it));
+    if layout.board.election.set_yielding(blocked.is_some()) {
+        routing.first_bell().ring();
+        match blocked {
+            Some(attachment) => tracing::warn!(
+                %attachment,
+                "no node and no host answers here, so other nodes take the traffic: check the \
+                 switch's port"
+            ),
+            None => tracing::info!("this node no longer yields for a blocked port"),
+        }
+    }
+}
+
+/// Lets the store replace the owners on a host as soon as the election on a link misses that host.
+pub(super) async fn follow_losses(state: &NodeState, store: &Store) {
+    let Some(routing) = state.routing() else { return core::future::pending().await };
+    let board = routing.layout().board.clone();
+    loop {
+        board.election.losses.notified().await;
+        store.disconnect_silent_members().await;
+    }
+}
+
 /// Returns what neither this node nor any member that has answered reaches.
 fn common_outages(mut lacking: BTreeSet<String>, routing: &Routing, others: &Standings) -> Outages {
     let mut hops = routing.silent_hops();
@@ -59,6 +90,7 @@ fn common_outages(mut lacking: BTreeSet<String>, routing: &Routing, others: &Sta
 fn needs_standings(state: &NodeState, routing: &Routing) -> bool {
     let uplinks = state.served().default.chain.topology().uplinks;
     routing.bgp().is_some()
+        || routing.layout().blocked().next().is_some()
         || routing.layout().gateways.iter().any(|it| it.has_bfd)
         || uplinks.iter().any(|it| it.is_down() && it.terms.end_after_s.is_some())
         || state.edge.thread.get().is_some() && !routing.silent_hops().is_empty()
@@ -135,12 +167,18 @@ pub(crate) async fn run(state: &NodeState, store: &Store) {
                     questions.push(async move { (lasting, ask_members(state).await) });
                 } else {
                     routing.outages.send_replace(Outages::default());
+                    yield_if_blocked(routing, &lasting, &Standings::new());
                 }
             }
             Some((lasting, answers)) = questions.next() => {
                 routing.layout().board.set_outdone(is_outdone(&lasting, &answers));
-                routing.outages.send_replace(common_outages(lasting, routing, &answers));
                 known.extend(answers);
+                // One late answer must not turn these decisions.
+                let map = state.cluster.view.map();
+                let mut live = known.clone();
+                live.retain(|node, _| map.member(*node).is_some_and(|it| it.state.is_live()));
+                yield_if_blocked(routing, &lasting, &live);
+                routing.outages.send_replace(common_outages(lasting, routing, &live));
             }
             Some(()) = reports.next() => {}
             Ok(()) = connections.changed() => {}

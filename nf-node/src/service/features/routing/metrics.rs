@@ -8,6 +8,7 @@ use crate::service::messages::routing_state::BgpState;
 use crate::service::scrape::{Scrape, families};
 use crate::service::state::node_state::NodeState;
 use core::fmt::Display;
+use core::sync::atomic::Ordering::Relaxed;
 use nearstate_routing::PEER_COUNTS;
 
 families! {
@@ -17,6 +18,8 @@ families! {
     AttachmentActive: Gauge "nearstate_attachment_active" ["attachment"],
     /// Times that the node has taken the shared Ethernet address of an interface over from another.
     Takeovers: Counter "nearstate_address_takeovers_total" [],
+    /// Times that a table has reached the limit of watched next hops. Further ones count as alive.
+    FullNextHopLists: Counter "nearstate_next_hop_limit_reached_total" [],
     /// Whether the uplink's default route and probes work. If not, new mappings of NATs avoid it.
     UplinkUp: Gauge "nearstate_uplink_up" ["attachment"],
     /// Messages in which another station has claimed one of the `node-addresses`.
@@ -56,6 +59,7 @@ pub(super) fn add_to(scrape: &mut Scrape, state: &NodeState) {
         scrape.add(Family::AttachmentActive, &[&it.name], is_active.into());
     }
     scrape.add(Family::Takeovers, &[], layout.board.election.takeovers());
+    scrape.add(Family::FullNextHopLists, &[], layout.board.full_next_hop_lists.load(Relaxed));
     for uplink in topology.uplinks.iter() {
         scrape.add(Family::UplinkUp, &[&uplink.attachment], (!uplink.is_down()).into());
     }

@@ -25,6 +25,7 @@ impl Feature for Routing {
             tokio::select! {
                 () = announcements::run(node) => {}
                 () = member_watch::run(node, &store) => {}
+                () = member_watch::follow_losses(node, &store) => {}
             }
         })
     }
@@ -47,6 +48,7 @@ impl Feature for Routing {
             .add("uplinks_down", topology.uplinks.iter().filter(|it| it.is_down()).count() as u64);
         let Some(routing) = node.routing() else { return };
         counts.add("attachments_misplaced", misfits(&routing.layout(), &topology).len() as u64);
+        counts.add("ports_blocked", routing.layout().board.election.is_yielding().into());
         if let Some(bgp) = answers::bgp(routing) {
             let down = bgp.peers.iter().filter(|peer| !peer.is_established());
             counts.add("bgp_announces_nothing", bgp.obstacle.is_some().into());

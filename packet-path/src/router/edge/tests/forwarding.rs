@@ -278,3 +278,16 @@ fn the_log_of_drops_has_the_flow_behind_an_unknown_label() {
         ("unknown-label", end("10.1.0.2", 53))
     );
 }
+
+#[test]
+fn a_next_hop_off_the_link_resolves_by_the_routes_of_the_customer() {
+    let mut world = two();
+    world.route(1, "10.2.0.9/32", &[Way::Neighbour([10, 4, 0, 7].into()), remote(2, 78)]);
+    let from_site = world.gets(101, udp("10.1.0.2", "10.2.0.9").build());
+    assert_eq!(from_site.only().way(), (201, 2, vec![]));
+    let from_core = world.gets_for(1, "10.2.0.9", &udp("10.2.0.7", "10.2.0.9"));
+    assert_eq!(from_core.only().way(), (201, 2, vec![]));
+    world.route(1, "10.2.0.9/32", &[Way::Neighbour([10, 9, 0, 7].into()), remote(2, 78)]);
+    let unresolved = world.gets(101, udp("10.1.0.2", "10.2.0.9").build());
+    assert_eq!(unresolved.only().way().2, [300, 78]);
+}

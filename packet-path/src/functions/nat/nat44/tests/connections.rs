@@ -136,3 +136,30 @@ fn one_address_serves_any_number_of_slots_and_one_host_uses_many() {
         assert_eq!(used.len() as u32, slots.min(64));
     }
 }
+
+#[test]
+fn below_level_3_hosts_keep_their_addresses_and_avoid_an_uplink_that_is_down() {
+    let chain_with = |uplinks: &str| {
+        let pool = "nat.addresses = ['198.51.100.1', '198.51.100.2']";
+        let text = format!("[chain]\nfunctions = ['nat']\n{pool}\n{KEY}\n{uplinks}");
+        Chain::new(&ClusterDocument::parse(&text).unwrap().chain, 16).unwrap()
+    };
+    let addresses = |chain: &Chain| {
+        let steering = chain.steering(7);
+        Vec::from_iter((0..64).map(|number| {
+            let flow = FlowTuple { protocol: 6, source: host(number), destination: SERVER };
+            chain.candidate(&steering, &flow, 0).unwrap().rival().ends().0.address
+        }))
+    };
+    let chain = chain_with(
+        "uplink = [{ attachment = 'outside', addresses = ['198.51.100.1/32'] },
+            { attachment = 'other', addresses = ['198.51.100.2/32'] }]",
+    );
+    let by_hash = addresses(&chain_with(""));
+    chain.set_level(3);
+    assert_ne!(addresses(&chain), by_hash);
+    chain.set_level(2);
+    assert_eq!(addresses(&chain), by_hash);
+    chain.topology().uplinks[0].set_down(true);
+    assert_eq!(addresses(&chain), [end("198.51.100.2:0").address; 64]);
+}
