@@ -152,7 +152,7 @@ pub(super) fn set_gateway(runner: &Runner<'_>, verb: &str) -> Result<(), LabErro
 }
 
 fn until_gateway(runner: &Runner<'_>, is_silent: bool) -> Result<(), LabError> {
-    let metric = format!("nearstate_next_hop_silent{{side=\"outside\",address=\"{SECOND_GATEWAY}");
+    let metric = format!("nearstate_next_hop_silent{{address=\"{SECOND_GATEWAY}");
     runner.nodes.iter().try_for_each(|node| {
         until("the second gateway", || {
             Ok(Metrics::read(node.number)?.sum(&metric) == u64::from(is_silent))
