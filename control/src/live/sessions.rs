@@ -41,7 +41,10 @@ pub enum SessionError {
     )]
     UnknownPeer(String),
     /// The order does not name the sessions as the one did that has shut them.
-    #[error("no such order has shut {peer:?}: the orders in force are {orders:?}")]
+    #[error(
+        "to allow {peer:?} again, name the same peer and node as the order that shut it: the \
+         orders in force are {orders:?}"
+    )]
     NotShut {
         /// The peer that the order names.
         peer: String,

@@ -126,14 +126,23 @@ impl Reachability<'_> {
 
     /// Whether a next hop is alive, and resolves if a peer beyond the link has named it.
     fn works(&self, hop: Station) -> bool {
-        let via = hop.address.ip();
-        let is_far = |it: &Supply| {
-            it.peer.link.is_far() && Station::from(Neighbour { address: it.via, ..it.peer }) == hop
-        };
-        match self.side_at(hop).filter(|_| self.supply.iter().any(is_far)) {
-            Some(side) => self.reaches(side, via, false),
+        match self.side_at(hop).filter(|_| self.is_recursive(hop)) {
+            Some(side) => self.reaches(side, hop.address.ip(), false),
             None => self.is_alive(hop),
         }
+    }
+
+    fn is_recursive(&self, hop: Station) -> bool {
+        let mut far = self.supply.iter().filter(|it| it.peer.link.is_far());
+        far.any(|it| Station::from(Neighbour { address: it.via, ..it.peer }) == hop)
+    }
+
+    /// Whether a side depends on a recursive default route that does not resolve. The routes of its
+    /// peers on the links then lead only into the fabric.
+    fn has_unresolved_default(&self, side: Side, family: Family) -> bool {
+        let mut hops = self.hops_of(family.default_route());
+        hops.retain(|hop| self.side_at(*hop) == Some(side) && !hop.is_blackhole());
+        hops.iter().any(|hop| self.is_recursive(*hop)) && !hops.iter().any(|hop| self.works(*hop))
     }
 
     /// Returns `once_learned` for the next decision.
@@ -155,9 +164,9 @@ impl Reachability<'_> {
                 && self.works(hop)
         };
         let has_default = || {
-            (self.learned)(family.default_route())
-                .iter()
-                .any(|it| it.attachment == Station::from(peer.neighbour).attachment)
+            (self.learned)(family.default_route()).iter().any(|it| {
+                it.attachment == Station::from(peer.neighbour).attachment && self.works(*it)
+            })
         };
         let is_needed = self.settings.needed.contains(&peer.neighbour);
         match peer.families.contains(&family) {
@@ -205,6 +214,9 @@ impl Reachability<'_> {
     /// Returns the ways inside and outside, each for IPv4 and IPv6.
     fn of_sides(&self) -> [[Reach; 2]; 2] {
         let way = |side, family| {
+            if self.has_unresolved_default(side, family) {
+                return Reach::Lost;
+            }
             self.on(side).map(|it| self.way_of(it, family)).fold(Reach::Nothing, Reach::max)
         };
         [Side::Inside, Side::Outside]
@@ -309,6 +321,32 @@ impl Reachability<'_> {
         {
             return None;
         }
+        let hops = self.hops_of(prefix);
+        let Some(&best) = hops.iter().find(|hop| hop.is_blackhole() || self.works(**hop)) else {
+            let side = match hops.first() {
+                Some(dead) => self.side_at(*dead),
+                None => Some(*self.once_learned.get(&prefix).filter(|it| **it != to.side)?),
+            };
+            let is_served =
+                side.is_some_and(|it| it != to.side && self.has_other_route(it, prefix));
+            return (!is_served).then_some(Unserved::DeadRoute);
+        };
+        let peer = to.peer.neighbour.into();
+        let shares =
+            self.is_alive(peer) && [best, peer].iter().all(|it| self.has_weight(prefix, *it));
+        (best == peer || shares).then_some(Unserved::LeadsBack)
+    }
+
+    /// Whether a live route on a side covers a prefix, or a part of one that is no default route.
+    fn has_other_route(&self, side: Side, prefix: IpNet) -> bool {
+        let serves = |hop| self.side_at(hop) == Some(side) && self.works(hop);
+        prefix.prefix_len() > 0
+            && (self.reaches(side, prefix.addr(), true)
+                || (self.learned_within)(prefix).into_iter().any(serves))
+    }
+
+    /// Returns the next hops of all routes to exactly a prefix, the best first.
+    fn hops_of(&self, prefix: IpNet) -> Vec<Station> {
         let mut hops = Vec::new();
         for Attachment { id, config, .. } in self.layout.attachments() {
             let networks = config.addresses.iter().map(|it| (it.network, it.address));
@@ -319,22 +357,7 @@ impl Reachability<'_> {
             );
         }
         hops.extend((self.learned)(prefix));
-        if hops.is_empty() {
-            let side = self.once_learned.get(&prefix).filter(|it| **it != to.side)?;
-            let serves = |hop| self.side_at(hop) == Some(*side) && self.works(hop);
-            let is_served = self.reaches(*side, prefix.addr(), true)
-                || (self.learned_within)(prefix).into_iter().any(serves);
-            return (!is_served).then_some(Unserved::DeadRoute);
-        }
-        match hops.into_iter().find(|hop| hop.is_blackhole() || self.works(*hop)) {
-            None => Some(Unserved::DeadRoute),
-            Some(best) => {
-                let peer = to.peer.neighbour.into();
-                let shares = self.is_alive(peer)
-                    && [best, peer].iter().all(|it| self.has_weight(prefix, *it));
-                (best == peer || shares).then_some(Unserved::LeadsBack)
-            }
-        }
+        hops
     }
 
     fn has_weight(&self, prefix: IpNet, hop: Station) -> bool {
@@ -380,6 +403,8 @@ mod tests {
         /// The next hop of the peer outside, if that peer is beyond the link.
         far_hop: Option<&'static str>,
         was_learned: bool,
+        /// Whether that peer has sent a default route.
+        has_far_default: bool,
     }
 
     impl Case {
@@ -439,7 +464,13 @@ mod tests {
                 settings: &settings,
                 supply: &Vec::from_iter(supply),
                 silent: &Vec::from_iter(silent),
-                learned: &|_| Vec::new(),
+                learned: &|prefix| {
+                    let is_it = self.has_far_default && prefix == Family::Ipv4.default_route();
+                    let outside = |via: &str| {
+                        Station::new(Side::Outside, via.parse::<IpAddr>().unwrap().into())
+                    };
+                    Vec::from_iter(self.far_hop.filter(|_| is_it).map(outside))
+                },
                 learned_within: &|_| Vec::new(),
                 table: &nearstate_routing::FibWriter::new().reader(),
                 once_learned: &named.map(|it| (it, Side::Inside)).collect(),
@@ -517,6 +548,31 @@ mod tests {
         ] {
             assert_eq!(case.verdict(), wanted);
         }
+    }
+
+    #[test]
+    fn a_recursive_default_route_serves_only_while_it_resolves() {
+        let verdict = |routes| {
+            Case {
+                routes,
+                announce: "0.0.0.0/0",
+                supply: &[Family::Ipv4],
+                far_hop: Some("10.9.0.1"),
+                has_far_default: true,
+                ..Case::default()
+            }
+            .verdict()
+        };
+        assert!(verdict("'10.9.0.0/16 via 192.0.2.9'").starts_with("{} "));
+        assert!(verdict("'10.8.0.0/16 via 192.0.2.9'").starts_with("{0.0.0.0/0: NoRoutes"));
+    }
+
+    #[test]
+    fn a_shorter_live_route_serves_the_other_side_in_place_of_a_dead_one() {
+        let routes = "'10.9.0.0/16 via 192.0.2.7', '10.8.0.0/15 via 192.0.2.9'";
+        let case =
+            Case { routes, announce: "10.9.0.0/16", silent: &["192.0.2.7"], ..Case::default() };
+        assert_eq!(case.verdict(), "{} {10.9.0.0/16: DeadRoute}");
     }
 
     #[test]

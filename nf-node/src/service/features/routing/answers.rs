@@ -99,7 +99,7 @@ fn vrf_of(state: &NodeState, id: TenantId) -> Option<Vrf> {
     Some(router)
 }
 
-fn standing(state: &NodeState, routing: &Routing) -> Standing {
+pub(super) fn standing(state: &NodeState, routing: &Routing) -> Standing {
     let layout = routing.layout();
     let map = state.cluster.view.map();
     let is_connected = |node: &_| state.cluster.store().is_some_and(|it| it.is_connected(*node));
@@ -109,6 +109,7 @@ fn standing(state: &NodeState, routing: &Routing) -> Standing {
             .is_some_and(|it| it.router_id.is_some() && it.obstacle.is_none()),
         lacking: layout.lacking(&state.served().default.chain.topology()),
         silent: routing.silent_hops(),
+        is_new: super::member_watch::is_new(state),
         bfd: layout.bfd_ends(),
         connected: map.members.iter().map(|it| it.id).filter(is_connected).map(|id| id.0).collect(),
     }

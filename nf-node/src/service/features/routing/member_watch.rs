@@ -24,6 +24,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use nearstate_placement::{Map, MemberState};
 use nearstate_store::NodeId;
+use nearstate_store::host::clock::boot_now;
 use nearstate_store::server::driver::Store;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -35,6 +36,9 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for an answer, and for a dying process to close its sockets. BFD is then as fast.
 const PATIENCE: Duration = Duration::from_millis(500);
+
+/// Time in which a starting node gets its routes, and finds the silent next hops.
+const NEW_MS: u64 = 20_000;
 
 type Standings = BTreeMap<NodeId, Standing>;
 
@@ -75,16 +79,24 @@ pub(super) async fn follow_losses(state: &NodeState, store: &Store) {
     }
 }
 
-/// Returns what neither this node nor any member that has answered reaches.
-fn common_outages(mut lacking: BTreeSet<String>, routing: &Routing, others: &Standings) -> Outages {
-    let mut hops = routing.silent_hops();
-    for other in others.values() {
-        lacking.retain(|name| other.lacking.contains(name));
-        for (tenant, all) in &mut hops {
-            all.retain(|hop| other.silent.get(tenant).is_some_and(|it| it.contains(hop)));
+pub(super) fn is_new(state: &NodeState) -> bool {
+    boot_now() < state.profile.started.plus_ms(NEW_MS)
+}
+
+/// Returns what neither this node nor another member reaches. On next hops, the new nodes have a
+/// vote only if all are new.
+fn common_outages(own: &Standing, others: &Standings) -> Outages {
+    let all = || others.values().chain([own]);
+    let are_new = all().all(|it| it.is_new);
+    let mut voters = all().filter(|it| it.is_new == are_new);
+    let mut hops = voters.next().unwrap_or(own).silent.clone();
+    for voter in voters {
+        for (tenant, dead) in &mut hops {
+            dead.retain(|hop| voter.silent.get(tenant).is_some_and(|it| it.contains(hop)));
         }
     }
-    Outages { attachments: lacking, hops }
+    let attachments = others.values().fold(own.lacking.clone(), |common, it| &common & &it.lacking);
+    Outages { attachments, hops }
 }
 
 fn needs_standings(state: &NodeState, routing: &Routing) -> bool {
@@ -93,7 +105,7 @@ fn needs_standings(state: &NodeState, routing: &Routing) -> bool {
         || routing.layout().blocked().next().is_some()
         || routing.layout().gateways.iter().any(|it| it.has_bfd)
         || uplinks.iter().any(|it| it.is_down() && it.terms.end_after_s.is_some())
-        || state.edge.thread.get().is_some() && !routing.silent_hops().is_empty()
+        || state.edge.thread.get().is_some() && (is_new(state) || !routing.silent_hops().is_empty())
 }
 
 /// Returns the only member that reports a dead one. With a second packet, BIRD misses the first.
@@ -178,7 +190,8 @@ pub(crate) async fn run(state: &NodeState, store: &Store) {
                 let mut live = known.clone();
                 live.retain(|node, _| map.member(*node).is_some_and(|it| it.state.is_live()));
                 yield_if_blocked(routing, &lasting, &live);
-                routing.outages.send_replace(common_outages(lasting, routing, &live));
+                let own = Standing { lacking: lasting, ..super::answers::standing(state, routing) };
+                routing.outages.send_replace(common_outages(&own, &live));
             }
             Some(()) = reports.next() => {}
             Ok(()) = connections.changed() => {}
@@ -201,6 +214,24 @@ mod tests {
         assert!(!is_refused(address).await);
         drop(listener);
         assert!(is_refused(address).await);
+    }
+
+    #[test]
+    fn a_node_that_has_just_started_revives_no_dead_next_hop() {
+        let silent = [(1, [[10, 0, 0, 2].into()].into())].into();
+        let old = Standing { silent, ..Standing::default() };
+        let new = Standing { is_new: true, ..Standing::default() };
+        let dead = |own, other: &Standing| {
+            common_outages(own, &[(NodeId(2), other.clone())].into())
+                .hops
+                .values()
+                .flatten()
+                .count()
+        };
+        assert_eq!(
+            [dead(&old, &new), dead(&new, &old), dead(&old, &Standing::default())],
+            [1, 1, 0]
+        );
     }
 
     #[test]

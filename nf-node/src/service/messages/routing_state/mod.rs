@@ -144,6 +144,9 @@ pub(crate) struct Standing {
     pub(crate) lacking: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "DeadHops::is_empty")]
     pub(crate) silent: DeadHops,
+    /// Whether the node has just started, so that `silent` may be incomplete.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub(crate) is_new: bool,
     pub(crate) bfd: Vec<BfdEnds>,
     /// The ids of the members that the node has a connection to.
     pub(crate) connected: Vec<u64>,
