@@ -139,6 +139,7 @@ pub struct Uplink {
     pub sources: Vec<Prefix>,
     pub terms: UplinkTerms,
     is_down: AtomicBool,
+    has_no_route: AtomicBool,
     /// Whether a packet thread has got the answer to a probe in this round.
     has_answer: AtomicBool,
 }
@@ -155,8 +156,8 @@ pub struct UplinkTerms {
 
 impl Uplink {
     pub(crate) fn new(attachment: String, sources: Vec<Prefix>) -> Self {
-        let (terms, is_down, has_answer) = Default::default();
-        Self { attachment, sources, terms, is_down, has_answer }
+        let (terms, is_down, has_no_route, has_answer) = Default::default();
+        Self { attachment, sources, terms, is_down, has_no_route, has_answer }
     }
 
     pub(crate) fn with(self, terms: UplinkTerms) -> Self {
@@ -175,6 +176,17 @@ impl Uplink {
     #[inline]
     pub fn is_down(&self) -> bool {
         self.is_down.load(Ordering::Relaxed)
+    }
+
+    /// Whether it is certainly down. Failed probes may be a fault of their hosts.
+    pub(crate) fn has_no_route(&self) -> bool {
+        self.has_no_route.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_no_route(&self, has_no_route: bool) {
+        if self.has_no_route() != has_no_route {
+            self.has_no_route.store(has_no_route, Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn set_down(&self, is_down: bool) {

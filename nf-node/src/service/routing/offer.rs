@@ -94,8 +94,8 @@ impl fmt::Display for Obstacle {
             Self::LinksDown(side) => write!(f, "its links {} are down", side_name(*side)),
             Self::NoRoutes(side) => write!(
                 f,
-                "it has no routes {}: no needed peer there has sent any, and no default gateway \
-                 answers",
+                "it has no routes {}: those of its needed peers and default gateways there are \
+                 missing, dead or unresolved, as `nearstate routes` shows",
                 side_name(*side)
             ),
         }

@@ -66,6 +66,7 @@ impl Vrf {
             let source = uplink.sources.iter().find(|it| it.is_ipv4()).or(uplink.sources.first());
             let like = source.map(|source| Address::from(source.address()));
             let is_up = attachment.zip(like).is_some_and(|(id, like)| self.has_default(id, &like));
+            uplink.set_no_route(!is_up);
             uplink.set_down(!is_up || probed.has_failed);
         }
     }

@@ -56,7 +56,8 @@ impl RowUplinks {
     pub(super) fn avoided_among(&self, allowed: u64) -> u64 {
         let down = self.rows_where(Uplink::is_down);
         let backups = self.rows_where(|it| it.terms.is_backup);
-        [down | backups, down, backups]
+        let cut = if down == 0 { 0 } else { self.rows_where(Uplink::has_no_route) };
+        [down | backups, down, cut | backups, cut, backups]
             .into_iter()
             .find(|it| allowed & self.open & !it != 0)
             .unwrap_or(0)

@@ -162,4 +162,11 @@ fn below_level_3_hosts_keep_their_addresses_and_avoid_an_uplink_that_is_down() {
     assert_eq!(addresses(&chain), by_hash);
     chain.topology().uplinks[0].set_down(true);
     assert_eq!(addresses(&chain), [end("198.51.100.2:0").address; 64]);
+    // If all probes fail, the uplink with a gateway is the better one.
+    chain.topology().uplinks[1].set_down(true);
+    chain.topology().uplinks[1].set_no_route(true);
+    for level in [2, 3] {
+        chain.set_level(level);
+        assert_eq!(addresses(&chain), [end("198.51.100.1:0").address; 64]);
+    }
 }
