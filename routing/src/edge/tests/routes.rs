@@ -260,6 +260,8 @@ fn learned_routes_are_withdrawn_while_their_next_hop_is_dead() {
 #[test]
 fn a_vpn_path_stands_in_for_a_dead_next_hop_and_never_returns_to_the_vpn() {
     let mut world = World::new(1);
+    // The far edge's route has the shorter AS path.
+    world.change_table(RED, |red| red.peers[0].local_preference = Some(200));
     world.offer(RED, prefixes(0..1));
     world.offer_far(RED, prefixes(0..1));
     for (dead, of_vpn) in [(vec![], 0), (list("10.1.0.2"), 1), (vec![], 0)] {
