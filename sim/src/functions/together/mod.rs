@@ -52,6 +52,12 @@ impl Progress {
     const fn may_have_reopened(&self) -> bool {
         self.has_repeated_syn && self.is_closing
     }
+
+    /// Whether the client has sent the end of a signature, which is its last turn.
+    fn may_be_blocked(&self) -> bool {
+        matches!(self.talk.conversation, Conversation::Signature)
+            && self.left.len() + 1 >= self.talk.turns.len()
+    }
 }
 
 /// An endpoint that a chain has given to a client: for one server, or for all.
@@ -357,6 +363,8 @@ impl Script for Together {
             _ if matches!(turn.duty, Duty::Drop(_)) => {
                 self.report_passed(hosts, verdict, turn.message)
             }
+            // A blocked connection ends like a reset one, so its SYN may get another backend.
+            _ if verdict.step.number == 0 && progress.may_be_blocked() => {}
             Some((wire, first))
                 if *wire != verdict.wire || transport_of(first) != transport_of(frame) =>
             {
