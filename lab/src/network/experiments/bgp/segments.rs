@@ -77,6 +77,16 @@ impl Segment {
 
     /// Removes the routes of earlier experiments, and sets the hosts' interfaces up.
     pub(super) fn prepare(&self, lab: &Lab) -> Result<(), LabError> {
+        // A killed router leaves its routes in the kernel, unless their interface goes too.
+        let namespace = lab.namespace(self.router);
+        for (family, protocol) in
+            ["-4", "-6"].into_iter().flat_map(|it| [(it, "bird"), (it, "bgp")])
+        {
+            expect(
+                Command::new("ip")
+                    .args([family, "-n", &namespace, "route", "flush", "proto", protocol]),
+            )?;
+        }
         for (destination, _) in steering::towards(self.router) {
             // A new lab has no such route.
             let _ = lab.ip(self.router, &format!("route del {destination}\n"));
