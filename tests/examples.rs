@@ -224,6 +224,7 @@ fn full_chain() -> ChainConfig {
     chain.load_balancer = ChainConfig::named(&["load-balancer"]).unwrap().load_balancer;
     chain.nat64 = ChainConfig::named(&["nat64"]).unwrap().nat64;
     chain.nat.as_mut().unwrap().static_mappings = vec![StaticConfig {
+        name: None,
         further_ports: 0,
         external: "198.19.0.1:443".parse().unwrap(),
         inside: "10.0.0.5:8443".parse().unwrap(),
@@ -270,6 +271,7 @@ fn all_keys() -> Vec<String> {
             pipes: Pipes::Number(2),
             store_threads: StoreThreads(Some(2)),
             end_with_stdin: true,
+            silent: true,
             api: Some(api()),
             nat_records: Some(nat_records()),
             steer_seed: 1,

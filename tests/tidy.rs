@@ -33,6 +33,7 @@ const ROOTS: &[&str] = &[
     "routing",
     "control",
     "api",
+    "import",
     "orchestrator",
     "sim",
     "measure",

@@ -59,7 +59,7 @@ impl AuditEntry {
         Self {
             time_ms: now_ms(),
             actor: caller.map(|caller| caller.name.clone()),
-            from: caller.map(|caller| caller.address),
+            from: caller.filter(|it| !it.is_command()).map(|caller| caller.address),
             action: one_line(action),
             outcome: Outcome::Done,
             error: None,

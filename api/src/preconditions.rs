@@ -81,6 +81,12 @@ impl Preconditions {
         matches!(self.if_match, Some(Tags::Versions(_)))
     }
 
+    /// Returns the conditions without `*`.
+    pub(crate) fn only_versions(&self) -> Self {
+        let versions = |tags: &Option<Tags>| tags.clone().filter(|it| *it != Tags::Any);
+        Self { if_match: versions(&self.if_match), if_none_match: versions(&self.if_none_match) }
+    }
+
     /// Whether a header is `*`.
     pub(crate) fn ask_existence(&self) -> bool {
         self.if_match.iter().chain(&self.if_none_match).any(|tags| *tags == Tags::Any)

@@ -2,10 +2,11 @@
 
 use crate::access::{Caller, Keyring};
 use crate::clock::now_ms;
-use crate::dashboard::DemoLink;
+use crate::dashboard::{DemoLink, History};
 use crate::events::Timeline;
 use crate::limits::{
-    Limit, LimitCounts, REQUESTS_MAX, STREAMS_MAX, TENANT_REQUESTS_MAX, TURN_TIMEOUT, lock,
+    Limit, LimitCounts, REQUESTS_MAX, RETRY_PAUSE, STREAMS_MAX, TENANT_REQUESTS_MAX, TURN_TIMEOUT,
+    lock,
 };
 use crate::pace::ScanPace;
 use crate::problem::{Problem, ProblemKind};
@@ -24,6 +25,9 @@ use tokio::time::{Instant, timeout};
 const DOUBT_KEPT: Duration = Duration::from_secs(1);
 /// Timeout until the server's copy of the records has a change that the cluster has confirmed.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The records with the URL of each node's server, by the node's name.
+pub(crate) const SERVERS_PREFIX: &str = "transient/api/servers/";
 
 /// How a server runs.
 #[derive(Clone, Debug)]
@@ -84,6 +88,7 @@ struct Shared {
     followed: watch::Sender<Followed>,
     finding: Mutex<Option<Finding>>,
     timeline: Timeline,
+    history: std::sync::Mutex<History>,
     limits: LimitCounts,
     pace: ScanPace,
     last_set: LastSet,
@@ -105,6 +110,7 @@ impl Api {
             followed: watch::Sender::default(),
             finding: Mutex::default(),
             timeline: Timeline::default(),
+            history: std::sync::Mutex::default(),
             limits: LimitCounts::default(),
             pace: ScanPace::default(),
             last_set: LastSet::default(),
@@ -139,6 +145,10 @@ impl Api {
         &self.0.timeline
     }
 
+    pub(crate) fn history(&self) -> std::sync::MutexGuard<'_, History> {
+        lock(&self.0.history)
+    }
+
     pub(crate) fn limits(&self) -> &LimitCounts {
         &self.0.limits
     }
@@ -157,6 +167,17 @@ impl Api {
         self.0.followed.send_replace(Followed { records: Arc::new(records), keyring });
     }
 
+    /// Keeps the copy of the records up to date. Never ends.
+    pub(crate) async fn keep_records_current(self) {
+        loop {
+            match self.client().newer_records(self.records().revision()).await {
+                Ok(Some(records)) => self.set_records(records),
+                Ok(None) => {}
+                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
     /// Changes records, and waits until the server's copy has the change. Returns its revision.
     pub(crate) async fn change_records(&self, change: &RecordChange) -> Result<u64, Problem> {
         let revision = self.client().change_records(change).await?;
@@ -173,7 +194,7 @@ impl Api {
 
     /// Whether the caller's token or session has neither expired nor been revoked.
     pub(crate) fn is_valid(&self, caller: &Caller) -> bool {
-        self.0.followed.borrow().keyring.knows(caller, now_ms())
+        caller.is_command() || self.0.followed.borrow().keyring.knows(caller, now_ms())
     }
 
     /// Returns why the answers of this server may be outdated.

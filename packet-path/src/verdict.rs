@@ -167,7 +167,7 @@ drop_reasons! {
     LeaseOver = "lease-over",
     /// The store refused a transaction because of a software error. The log has details.
     StoreRefused = "store-refused",
-    /// Another cluster of this name is running, so this one drops all packets.
+    /// Another cluster of this name is running, or this one is silent, so it drops all packets.
     OtherCluster = "other-cluster",
     /// The packet is addressed to a service or NAT address, but nothing is served at this port.
     NotServed = "not-served",

@@ -14,6 +14,7 @@ mod cluster;
 mod configuration;
 mod demo;
 mod flow;
+mod help;
 mod hints;
 mod inspect;
 mod key;
@@ -26,21 +27,25 @@ mod output;
 mod ready;
 mod reference;
 mod report_text;
+mod setup;
 mod signals;
 mod sim;
 mod start_anew;
 mod steer;
 mod store;
+mod take_over;
 mod target;
 mod watch;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use cluster::{
-    backends, capacity, config, domains, drain, edge, forget, rebalance, reload, replicas, routing,
-    rules, sets, shards, slots, status, tenant, upgrade, usage,
+    backends, capacity, config, domains, drain, edge, forget, items, rebalance, reload, replicas,
+    routing, rules, sets, shards, slots, status, tenant, upgrade, usage,
 };
 use flow::{end, explain, trace};
+use nearstate_api::items::ItemKind;
 use serde::Serialize;
+use setup::{doctor, import, init, join};
 use signal_hook::consts::SIGXFSZ;
 use std::error::Error;
 use std::io::{self, ErrorKind, Write};
@@ -59,16 +64,46 @@ struct Cli {
 const FIRST_STEPS: &str = "First steps:
   nearstate demo
       three nodes with generated traffic; one of them is killed
-  nearstate demo --pcap FILE --steer random
-      each packet of a capture goes to a random node
-  nearstate trace --pcap FILE --packet 1 --side inside
-      each step of one packet through a chain";
+  nearstate init
+      the first node of a gateway on this host
+  nearstate import /etc/nftables.conf
+      the settings that do what an old gateway does";
 
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Start a cluster on this machine, send packets through it, kill a node, and check every
     /// packet
     Demo(demo::DemoArgs),
+    /// Set up the first node of a cluster, and print a login link and a command for the others
+    Init(init::InitArgs),
+    /// Make this host a further node, with a token
+    Join(join::JoinArgs),
+    /// Print a command with a new token, by which further hosts join
+    Invite(join::InviteArgs),
+    /// Check this host and its ways to the other nodes, and name remedies
+    Doctor(doctor::DoctorArgs),
+    /// Turn files of nftables, iptables, HAProxy or keepalived into settings
+    Import(import::ImportArgs),
+    /// Run on a Linux gateway: move its addresses and open connections to the cluster (root)
+    TakeOver(take_over::TakeOverArgs),
+    /// Add, change and remove firewall rules
+    #[command(subcommand)]
+    Rule(items::ItemCommand),
+    /// Add, change and remove port forwards, each with its rule
+    #[command(subcommand)]
+    Forward(items::ItemCommand),
+    /// Add, change and remove whole sets of addresses or ports
+    #[command(subcommand)]
+    Set(items::ItemCommand),
+    /// Add, change and remove services of the load balancer
+    #[command(subcommand)]
+    Service(items::ItemCommand),
+    /// Add, change and remove external addresses for selected flows
+    #[command(subcommand)]
+    Pool(items::ItemCommand),
+    /// Add, change, drain and remove the backends of a service
+    #[command(subcommand)]
+    Backend(items::BackendCommand),
     /// Run one node of a cluster
     Node(node::NodeArgs),
     /// Run the nodes of a policy as processes or containers: replace dead ones, and scale by load
@@ -94,7 +129,7 @@ enum Command {
     Rules(rules::RulesArgs),
     /// List the domains that the firewall has denied, logged or learned
     Domains(domains::DomainsArgs),
-    /// Show and change the named sets of addresses, ports or domains, while packets flow
+    /// Show, add and remove the elements of sets
     #[command(subcommand)]
     Sets(sets::SetsCommand),
     /// Add, show, change and remove tenants, while packets flow
@@ -196,23 +231,45 @@ fn survive_file_size_limits() {
     debug_assert!(noticed.is_ok(), "this signal can be handled");
 }
 
+/// Returns all commands with their help.
+fn definition() -> clap::Command {
+    help::with_groups(items::with_keys(Cli::command()))
+}
+
 /// Runs the command that the process was started with.
 pub(crate) fn main() -> ExitCode {
     output::exit_on_failed_print();
     survive_file_size_limits();
-    let cli = Cli::try_parse().unwrap_or_else(|message| {
+    let cli = definition().try_get_matches().and_then(|it| Cli::from_arg_matches(&it));
+    let cli = cli.unwrap_or_else(|message| {
         // Clap would end with success after a help text that it could not write.
         if let (Err(error), false) = (message.print(), message.use_stderr()) {
             output::exit_after_failed_write("standard output", &error.to_string());
         }
         std::process::exit(message.exit_code())
     });
-    let ended = match cli.command {
+    run(cli.command).unwrap_or_else(|error| fail(&*error))
+}
+
+fn run(command: Command) -> CommandResult {
+    match command {
         Command::Demo(_) | Command::Lab(_) | Command::Sim(_) | Command::Bench(_) if !HAS_LAB => {
             Err("the container image leaves this command out: install the package, or use Cargo"
                 .into())
         }
         Command::Demo(args) => demo::run(args),
+        Command::Init(args) => block_on(init::run(&args)),
+        Command::Join(args) => block_on(join::run(&args)),
+        Command::Invite(args) => block_on(join::invite(&args)),
+        Command::Doctor(args) => block_on(doctor::run(&args)),
+        Command::Import(args) => import::run(&args),
+        Command::TakeOver(args) => block_on(take_over::run(&args)),
+        Command::Rule(command) => block_on(items::run(ItemKind::Rules, &command)),
+        Command::Forward(command) => block_on(items::run(ItemKind::Forwards, &command)),
+        Command::Set(command) => block_on(items::run(ItemKind::Sets, &command)),
+        Command::Service(command) => block_on(items::run(ItemKind::Services, &command)),
+        Command::Pool(command) => block_on(items::run(ItemKind::Pools, &command)),
+        Command::Backend(command) => block_on(items::run_backend(&command)),
         Command::Node(args) => node::run(&args),
         Command::Orchestrate(args) => block_on(orchestrate::run(&args)),
         Command::Lab(args) => lab::run(&args),
@@ -259,8 +316,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Bench(command) => bench::run(&command),
         Command::Completion(args) => reference::print_completion(&args),
         Command::Manual(args) => reference::write_manual(&args),
-    };
-    ended.unwrap_or_else(|error| fail(&*error))
+    }
 }
 
 /// Prints the error of a command, and returns its exit code.
@@ -316,7 +372,6 @@ fn with_causes(error: &dyn Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     #[test]
     fn the_command_line_definition_is_valid() {

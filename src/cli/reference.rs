@@ -1,7 +1,7 @@
 //! `nearstate completion` and `nearstate manual`: both come from the definitions of the commands.
 
-use super::{Cli, CommandResult};
-use clap::{Arg, Args, Command, CommandFactory, ValueHint};
+use super::{CommandResult, definition};
+use clap::{Arg, Args, Command, ValueHint};
 use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
@@ -33,7 +33,7 @@ pub(super) struct ManualArgs {
 pub(super) fn print_completion(args: &CompletionArgs) -> CommandResult {
     // The generator would panic if it wrote to a closed pipe itself.
     let mut script = Vec::new();
-    let mut command = with_value_hints(Cli::command());
+    let mut command = with_value_hints(definition());
     clap_complete::generate(args.shell, &mut command, "nearstate", &mut script);
     print!("{}", String::from_utf8_lossy(&script));
     Ok(ExitCode::SUCCESS)
@@ -52,7 +52,7 @@ fn with_value_hints(command: Command) -> Command {
 
 pub(super) fn write_manual(args: &ManualArgs) -> CommandResult {
     let directory = &args.directory;
-    let mut command = Cli::command().disable_help_subcommand(true);
+    let mut command = definition().disable_help_subcommand(true);
     command.build();
     fs::create_dir_all(directory)
         .and_then(|()| write_pages(&command, &[], directory))
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn every_path_is_marked_as_a_file_or_as_a_directory() {
-        let mut commands = vec![Cli::command()];
+        let mut commands = vec![definition()];
         while let Some(command) = commands.pop() {
             for argument in command.get_arguments() {
                 // A path without a hint of its own has this one.

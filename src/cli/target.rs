@@ -18,7 +18,7 @@ use std::sync::{Mutex, PoisonError};
 use thiserror::Error;
 
 /// The configuration that the service unit gives its node.
-const LOCAL_CONFIG: &str = "/etc/nearstate/node.toml";
+pub(super) const LOCAL_CONFIG: &str = "/etc/nearstate/node.toml";
 
 /// The flags that name a running cluster.
 #[derive(Clone, Debug, Args)]
@@ -173,7 +173,7 @@ pub(super) fn local_config() -> PathBuf {
 }
 
 /// The cluster of the node on this host, through that node.
-fn local_target() -> Result<Target, TargetError> {
+pub(super) fn local_target() -> Result<Target, TargetError> {
     let named = variable("NEARSTATE_CONFIG");
     let path = &local_config();
     let config = Configuration::read(path).map_err(|error| match error {

@@ -55,6 +55,7 @@ targets! {
     wire: wire_targets::WIRE;
     control: wire_targets::CONTROL;
     forwards: forward_targets::FORWARDS;
+        imports: rule_targets::IMPORTS;
     ways: way_targets::WAYS;
     presences: node_targets::PRESENCES;
     batches: store_targets::BATCHES;

@@ -2,6 +2,7 @@
 
 use crate::engine::Target;
 use crate::seal;
+use nearstate_import::{Host, Link, Options, Source, import};
 use nearstate_nf_node::config::chain::{ChainConfig, JsonPath, SetConfig, Url};
 use nearstate_nf_node::config::dead_rules;
 use nearstate_nf_node::config::feeds::download::Download;
@@ -94,4 +95,64 @@ fn read_message(bytes: &[u8]) -> bool {
     let Some(message) = FileMessage::decode(bytes) else { return false };
     assert_eq!(FileMessage::decode(&message.encode()), Some(message));
     true
+}
+
+const NFTABLES: &str = "define web = { 80, 440-443 }\ntable inet t {\n\
+    set s { type ipv4_addr; flags interval; elements = { 10.0.0.0/28 } }\n\
+    chain a { ip saddr != @s return; tcp dport $web accept comment \"web\"; }\n\
+    chain f { type filter hook forward priority filter + 1; policy drop\n\
+    ct state vmap { established : accept, invalid : drop } # first\niifname \"l*\" jump a\n}\n}\n";
+const NFTABLES_JSON: &str = r#"{"nftables":[{"table":{"family":"ip","name":"t"}},
+{"chain":{"family":"ip","table":"t","name":"f","type":"filter","hook":"forward","prio":0}},
+{"rule":{"family":"ip","table":"t","chain":"f","expr":[{"match":{"op":"!=",
+"left":{"payload":{"protocol":"tcp","field":"dport"}},"right":{"range":[1,9]}}},
+{"drop":null}]}}]}"#;
+const IPTABLES: &str = "*nat\n:PREROUTING ACCEPT [0:0]\n:POSTROUTING ACCEPT [0:0]\n\
+    -A PREROUTING -i wan -p tcp --dport 80 -j DNAT --to-destination 10.0.0.5:81\n\
+    -A POSTROUTING ! -d 10.0.0.0/8 -o wan -m comment --comment \"a b\" -j MASQUERADE\nCOMMIT\n";
+const HAPROXY: &str = "defaults\n timeout client 30m\nfrontend a\n bind 10.0.0.80:80-81\n\
+    default_backend b\nbackend b # web\n option httpchk GET /\n http-check expect status 200\n\
+    default-server inter 3s fall 3\n server c 10.0.0.5:80 check port 81 weight 2\n";
+const KEEPALIVED: &str = "vrrp_instance a {\ninterface lan\n\
+    virtual_ipaddress {\n10.0.0.80/24\n}\n}\n\
+    virtual_server 10.0.0.80 80 {\nlb_algo rr\nlb_kind NAT\nprotocol TCP\n\
+    real_server 10.0.0.5 80 {\nweight 2\nTCP_CHECK {\nconnect_timeout 3\n}\n}\n}\n";
+
+pub(crate) const IMPORTS: Target = Target {
+    name: "imports",
+    samples: || {
+        let texts = [NFTABLES, NFTABLES_JSON, IPTABLES, HAPROXY, KEEPALIVED].map(Vec::from);
+        ["nftables", "json", "iptables", "haproxy", "keepalived"].into_iter().zip(texts).collect()
+    },
+    is_fresh: false,
+    read: read_import,
+    seal: seal::nothing,
+};
+
+struct EmptyHost;
+
+impl Host for EmptyHost {
+    fn included(&self, _: &str, _: &str) -> Result<Vec<Source>, String> {
+        Ok(Vec::new())
+    }
+
+    fn variable(&self, _: &str) -> Option<String> {
+        None
+    }
+
+    fn port(&self, _: &str) -> Option<u16> {
+        None
+    }
+}
+
+/// No name and no comment may break the written settings.
+fn read_import(bytes: &[u8]) -> bool {
+    let [inside, outside] = [["lan", "10.0.0.1/24"], ["wan", "192.0.2.2/24"]].map(|[name, own]| {
+        let addresses = vec![own.parse().unwrap()];
+        vec![Link { name: name.to_owned(), addresses, routed: Vec::new() }]
+    });
+    let source_nat = vec!["10.0.0.81".parse().unwrap()];
+    let options = Options { inside, outside, source_nat, ..Options::default() };
+    let read = import(&[Source::new("old", bytes)], &options, &EmptyHost);
+    read.map(|it| it.settings.parse::<toml::Table>().unwrap()).is_ok()
 }

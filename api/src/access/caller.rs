@@ -2,7 +2,7 @@
 
 use super::credentials::CredentialKind;
 use super::role::Role;
-use super::secret::SecretHash;
+use super::secret::{SecretHash, transfer_of};
 use super::tenants::Binding;
 use crate::clock::now_ms;
 use crate::problem::{Problem, ProblemKind};
@@ -17,6 +17,11 @@ use tokio::time::timeout;
 
 /// The cookie with the secret of a session.
 pub(super) const SESSION_COOKIE: &str = "nearstate_session";
+/// Precedes a token in that cookie. Such a login ends with its token.
+pub(super) const TOKEN_MARK: &str = "token.";
+
+const COMMAND: &str = "a command";
+
 /// Time for which an unknown secret may still arrive from the node that has just issued it.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -34,6 +39,22 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    /// Returns the caller of a command that has the cluster's key. No credential can have its name.
+    pub(crate) fn of_command() -> Self {
+        Self {
+            name: COMMAND.to_owned(),
+            role: Role::Administrator,
+            address: [0; 4].into(),
+            tenant: None,
+            kind: CredentialKind::Token,
+            hash: SecretHash::of(""),
+        }
+    }
+
+    pub(crate) fn is_command(&self) -> bool {
+        self.name == COMMAND
+    }
+
     /// Finds the caller of a request with these headers.
     pub(crate) async fn identify(
         api: &Api,
@@ -129,7 +150,16 @@ fn presented(headers: &HeaderMap) -> Option<(CredentialKind, &str)> {
     let cookies = lines.flat_map(|line| line.split(|byte| *byte == b';'));
     let mut cookies = cookies.filter_map(|it| str::from_utf8(it).ok()?.trim().split_once('='));
     let (_, secret) = cookies.find(|(name, _)| *name == SESSION_COOKIE)?;
-    Some((CredentialKind::Session, secret))
+    Some(
+        secret
+            .strip_prefix(TOKEN_MARK)
+            .map_or((CredentialKind::Session, secret), |it| (CredentialKind::Token, it)),
+    )
+}
+
+/// Returns the code of a link that moves the request's session to another node.
+pub(crate) fn transfer_code(headers: &HeaderMap) -> Option<String> {
+    presented(headers).filter(|it| it.0 == CredentialKind::Session).map(|it| transfer_of(it.1))
 }
 
 /// Returns the caller of a request, which may be bound to a tenant.

@@ -6,7 +6,7 @@
 
 use super::caller::Caller;
 use super::role::Role;
-use super::secret::{SecretHash, new_secret, new_suffix};
+use super::secret::{SecretHash, new_secret, new_suffix, transfer_of};
 use super::shelves::{self, ITEMS_MAX};
 use super::tenants::Binding;
 use crate::audit::AuditEntry;
@@ -85,6 +85,9 @@ struct Stored {
     #[serde(flatten)]
     credential: Credential,
     hash: SecretHash,
+    /// That of the code which moves a session to another node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    transfer: Option<SecretHash>,
 }
 
 /// A new credential. The cluster cannot show its secret again.
@@ -126,7 +129,9 @@ impl Issued {
     fn storing(&self, records: &Records) -> RecordChange {
         let key = key_of(&self.credential.name);
         let hash = SecretHash::of(&self.secret);
-        let stored = Stored { credential: self.credential.clone(), hash };
+        let is_session = self.credential.kind == CredentialKind::Session;
+        let transfer = is_session.then(|| SecretHash::of(&transfer_of(&self.secret)));
+        let stored = Stored { credential: self.credential.clone(), hash, transfer };
         RecordChange::new().expect(&key, records.revision_of(&key)).put(&key, &stored)
     }
 
@@ -262,7 +267,7 @@ fn key_of(name: &str) -> String {
     format!("{PREFIX}{name}")
 }
 
-fn check(name: &str, lifetime: Duration) -> Result<(), AccessError> {
+pub(crate) fn check_terms(name: &str, lifetime: Duration) -> Result<(), AccessError> {
     let is_allowed = |symbol: char| symbol.is_ascii_alphanumeric() || "-_.@".contains(symbol);
     let begins_well = name.starts_with(|symbol: char| symbol.is_ascii_alphanumeric());
     if !(begins_well && name.len() <= NAME_BYTES_MAX && name.chars().all(is_allowed)) {
@@ -315,7 +320,7 @@ pub(crate) async fn issuing_token(
     by: Option<&Caller>,
 ) -> Result<Issued, AccessError> {
     let TokenRequest { name, role, lifetime, tenant } = request;
-    check(name, *lifetime)?;
+    check_terms(name, *lifetime)?;
     let issued = Issued::new(name.clone(), CredentialKind::Token, *role, *lifetime);
     issued.add(client, tenant.as_deref(), by).await
 }
@@ -338,7 +343,7 @@ pub(crate) async fn issuing_login(
     by: Option<&Caller>,
 ) -> Result<Issued, AccessError> {
     let LoginRequest { name, role, lifetime, tenant } = request;
-    check(name, *lifetime)?;
+    check_terms(name, *lifetime)?;
     if !role.includes(Role::Reader) {
         return Err(AccessError::NoPages);
     }
@@ -412,11 +417,16 @@ pub(super) async fn revoking(
 /// `records` no longer have the link.
 pub(super) fn redeem(records: &Records, login: &Caller) -> Option<(Issued, RecordChange)> {
     let name = login.name.clone();
-    let session = Issued::new(name, CredentialKind::Session, login.role, SESSION_LIFETIME);
+    let mut session = Issued::new(name, CredentialKind::Session, login.role, SESSION_LIFETIME);
     let change = match &login.tenant {
         Some(binding) => shelves::replacing(records, binding, &login.hash, &session)?,
         None => {
-            records.get::<Stored>(&key_of(&login.name)).filter(|it| it.hash == login.hash)?;
+            let stored: Stored = records.get(&key_of(&login.name))?;
+            if stored.hash != login.hash {
+                // A session that moves keeps its end.
+                stored.transfer.filter(|it| *it == login.hash)?;
+                session.credential = stored.credential;
+            }
             session.storing(records)
         }
     };
@@ -429,7 +439,11 @@ pub(crate) struct Keyring(BTreeMap<SecretHash, (Credential, Option<Binding>)>);
 
 impl Keyring {
     pub(crate) fn of(records: &Records) -> Self {
-        let own = records.under::<Stored>(PREFIX).map(|(_, it)| (it.hash, (it.credential, None)));
+        let own = records.under::<Stored>(PREFIX).flat_map(|(_, it)| {
+            let link = Credential { kind: CredentialKind::Login, ..it.credential.clone() };
+            let transfer = it.transfer.map(|hash| (hash, (link, None)));
+            transfer.into_iter().chain([(it.hash, (it.credential, None))])
+        });
         let bound = shelves::all(records).map(|it| (it.hash, (it.credential, Some(it.binding))));
         Self(own.chain(bound).collect())
     }
@@ -485,12 +499,12 @@ mod tests {
 
     #[test]
     fn names_and_lifetimes_are_checked() {
-        assert!(check("ann@example.com", DAY).is_ok());
+        assert!(check_terms("ann@example.com", DAY).is_ok());
         for name in ["", "..", "a/b", "<b>", "a\nb", "ä", &"a".repeat(49)] {
-            assert!(matches!(check(name, DAY), Err(AccessError::Name)), "{name}");
+            assert!(matches!(check_terms(name, DAY), Err(AccessError::Name)), "{name}");
         }
         for lifetime in [Duration::ZERO, Duration::MAX] {
-            assert!(matches!(check("ci", lifetime), Err(AccessError::Lifetime)));
+            assert!(matches!(check_terms("ci", lifetime), Err(AccessError::Lifetime)));
         }
     }
 }

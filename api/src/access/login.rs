@@ -1,9 +1,10 @@
-//! Turns a login link into a session, and ends a session.
+//! Turns a login link into a session, or a token into a cookie, and ends a session.
 //!
 //! The link only shows a form. Chat programs and mail filters fetch links, and would use it up.
 
-use super::caller::{Caller, SESSION_COOKIE, invalid};
+use super::caller::{Caller, SESSION_COOKIE, TOKEN_MARK, invalid};
 use super::credentials::{CredentialKind, Issued, SESSION_LIFETIME, redeem, revoking};
+use super::role::Role;
 use super::tenants::OrTenant;
 use crate::audit::AuditEntry;
 use crate::dashboard::login_page;
@@ -25,6 +26,7 @@ use std::time::Duration;
 #[derive(Default, Deserialize)]
 struct LoginForm {
     code: Option<String>,
+    token: Option<String>,
 }
 
 impl LoginForm {
@@ -46,7 +48,18 @@ async fn log_in(
     Extension(client): Extension<Client>,
     form: Bytes,
 ) -> Response {
-    let code = LoginForm::read(&form).code.unwrap_or_default();
+    let LoginForm { code, token } = LoginForm::read(&form);
+    if let Some(token) = token.as_deref().map(str::trim) {
+        let caller =
+            Caller::with_secret(&api, CredentialKind::Token, token, client.address()).await;
+        return match caller.and_then(|it| it.require(Role::Reader)) {
+            Ok(()) => redirect(&api, "/", &format!("{TOKEN_MARK}{token}"), SESSION_LIFETIME),
+            Err(problem) => {
+                (problem.status(), login_page(None, Some(&problem.for_tenants()))).into_response()
+            }
+        };
+    }
+    let code = code.unwrap_or_default();
     match open_session(&api, &client, &code).await {
         Ok(session) => redirect(&api, "/", &session.secret, SESSION_LIFETIME),
         Err(problem) => {

@@ -5,16 +5,16 @@ mod credentials;
 pub(crate) mod login;
 pub(crate) mod origin;
 mod role;
-mod secret;
+pub(crate) mod secret;
 mod shelves;
 mod tenants;
 
-pub(crate) use caller::{Administrator, Caller, Operator, Reporter};
+pub(crate) use caller::{Administrator, Caller, Operator, Reporter, transfer_code};
 pub use credentials::{
     AccessError, Credential, CredentialKind, Issued, LoginRequest, TokenRequest, create_login,
     create_token, list_credentials, revoke_credential,
 };
-pub(crate) use credentials::{Keyring, credentials_of, issuing_login, issuing_token};
+pub(crate) use credentials::{Keyring, check_terms, credentials_of, issuing_login, issuing_token};
 pub use role::Role;
 pub use shelves::forget_ended_tokens;
 pub(crate) use tenants::{Admitted, OrTenant, Visit};

@@ -33,6 +33,11 @@ pub(super) fn new_suffix() -> String {
     format!("{:08x}", u32::from_ne_bytes(random()))
 }
 
-fn random<const BYTES: usize>() -> [u8; BYTES] {
+/// Returns the code that moves a session to another node. It does not give the secret away.
+pub(super) fn transfer_of(secret: &str) -> String {
+    format!("{PREFIX}{}", SecretHash::of(&format!("transfer {secret}")).0)
+}
+
+pub(crate) fn random<const BYTES: usize>() -> [u8; BYTES] {
     generate(&SystemRandom::new()).expect("the kernel has random numbers").expose()
 }

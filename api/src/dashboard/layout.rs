@@ -1,6 +1,8 @@
 //! What surrounds each page: the document, the navigation, and the login. Pure.
 
-use super::parts::{self, Tone, icon};
+use super::features::Features;
+use super::navigation::navigation;
+use super::parts::{self, Tone};
 use super::scope::Scope;
 use super::{ICON, SCRIPT, STYLE};
 use crate::access::Role;
@@ -11,71 +13,6 @@ use nearstate_store::fnv::fnv;
 use std::fmt::Write as _;
 use std::sync::LazyLock;
 use std::time::Duration;
-
-/// An entry of the navigation.
-struct Section {
-    path: &'static str,
-    name: &'static str,
-    /// An SVG path in a square of 24.
-    icon: &'static str,
-}
-
-const SECTIONS: &[Section] = &[
-    Section { path: "/", name: "Overview", icon: "M3 12h4l3-8 4 16 3-8h4" },
-    Section {
-        path: "/map",
-        name: "Map",
-        icon: "M4 4h6v6H4zM14 4h6v6h-6zM4 14h6v6H4zM14 14h6v6h-6z",
-    },
-    Section { path: "/flows", name: "Flows", icon: "M4 8h15l-4-4M20 16H5l4 4" },
-    Section { path: "/drops", name: "Drops", icon: "M8 3h8l5 5v8l-5 5H8l-5-5V8zM8 12h8" },
-    Section {
-        path: "/why",
-        name: "Why dropped?",
-        icon: "M4 10a6 6 0 1 0 12 0 6 6 0 1 0-12 0M14.5 14.5 20 20",
-    },
-    Section { path: "/alerts", name: "Alerts", icon: "M12 4 3 20h18zM12 10v4M12 17v.5" },
-    Section { path: "/functions", name: "Functions", icon: "M3 8h6v8H3zM15 8h6v8h-6zM9 12h6" },
-    Section { path: "/backends", name: "Backends", icon: "M3 12h18M9 12l5-7h7M9 12l5 7h7" },
-    Section { path: "/decisions", name: "Decisions", icon: "M20 12a8 8 0 1 1-3-6.2M17 2v4h-4" },
-    Section {
-        path: "/routing",
-        name: "Routing",
-        icon: "M12 21v-8L5 5M12 13l7-8M5 9V5h4M19 9V5h-4",
-    },
-    Section { path: "/edge", name: "Edge", icon: "M3 6h5l4 6-4 6H3M3 12h18M17 8l4 4-4 4" },
-    Section { path: "/rules", name: "Rules", icon: "M4 6h2M9 6h11M4 12h2M9 12h11M4 18h2M9 18h11" },
-    Section { path: "/capacity", name: "Capacity", icon: "M5 20v-6M12 20V9M19 20V4" },
-    TENANTS,
-    Section {
-        path: "/timeline",
-        name: "Timeline",
-        icon: "M3 12a9 9 0 1 0 18 0 9 9 0 1 0-18 0M12 7v5l3 2",
-    },
-    Section { path: "/settings", name: "Settings", icon: "M4 7h16M4 17h16M9 4v6M15 14v6" },
-];
-
-const TENANTS: Section =
-    Section { path: "/tenants", name: "Tenants", icon: "M4 21V4h10v17M14 10h6v11M2 21h20M8 9h2" };
-const USAGE: Section = Section { path: "/usage", name: "Usage", icon: "M5 20v-6M12 20V9M19 20V4" };
-const PORTS: Section =
-    Section { path: "/ports", name: "Ports", icon: "M4 7h16v10H4zM9 7v4M15 7v4" };
-/// The sections of a tenant.
-const TENANT_PATHS: [&str; 13] = [
-    "/",
-    "/flows",
-    "/drops",
-    "/why",
-    "/alerts",
-    "/functions",
-    "/backends",
-    "/ports",
-    "/decisions",
-    "/edge",
-    "/rules",
-    "/usage",
-    "/settings",
-];
 
 /// The heading of a page, and its place in the navigation.
 #[derive(Clone, Copy, Debug)]
@@ -100,14 +37,15 @@ pub(super) struct Frame<'a> {
     pub(super) interval: Duration,
     /// The unconfirmed change of the scope.
     pub(super) rollback: Option<PendingRollback>,
+    pub(super) features: &'a Features,
+    /// The name of each other node with a dashboard, and the link that logs in there.
+    pub(super) other_nodes: Vec<[String; 2]>,
     pub(super) now_ms: u64,
 }
 
 /// A whole page around its content.
 pub(super) fn page(frame: &Frame<'_>, page: Page, content: &Markup) -> Markup {
     let refresh_ms = page.is_live.then_some(frame.interval.as_millis());
-    let offline = "This server does not answer, so the page may be outdated. Other nodes serve the \
-                   same dashboard, with a link of their own from nearstate login.";
     let body = html! {
         a.skip href="#main" { "Skip to the content" }
         .frame {
@@ -117,7 +55,7 @@ pub(super) fn page(frame: &Frame<'_>, page: Page, content: &Markup) -> Markup {
                     div { h1 { (page.title) } p.quiet { (page.lead) } }
                     button #pause .small type="button" hidden { "Pause" }
                 }
-                #offline role="alert" hidden { (parts::notice(Tone::Bad, offline)) }
+                #offline role="alert" hidden { (offline(frame)) }
                 main #main tabindex="-1" data-refresh-ms=[refresh_ms] {
                     div { @if let Some(pending) = &frame.rollback { (rollback(frame, pending)) } }
                     (content)
@@ -129,26 +67,25 @@ pub(super) fn page(frame: &Frame<'_>, page: Page, content: &Markup) -> Markup {
     document(&format!("{} · {}", page.title, name), &body)
 }
 
+fn offline(frame: &Frame<'_>) -> Markup {
+    html! {
+        .notice.bad {
+            (Tone::Bad.icon())
+            p { "This server does not answer, so the page may be outdated." }
+            @for [name, link] in &frame.other_nodes { a.button href=(link) { "Go on at " (name) } }
+        }
+    }
+}
+
 fn side(frame: &Frame<'_>, page: Page) -> Markup {
     let scope = frame.scope;
-    let known = |path: &&str| SECTIONS.iter().chain([&USAGE, &PORTS]).find(|it| it.path == *path);
-    let (place, sections): (_, Vec<_>) = match &scope.tenant {
-        Some(name) => (format!("tenant {name}"), TENANT_PATHS.iter().filter_map(known).collect()),
-        None => (format!("cluster {}", frame.cluster), SECTIONS.iter().collect()),
-    };
+    let place = scope
+        .tenant
+        .as_ref()
+        .map_or_else(|| format!("cluster {}", frame.cluster), |it| format!("tenant {it}"));
     html! {
         a.brand href=(scope.path("/")) { (brand(Some(&place))) }
-        nav aria-label="Pages" {
-            @for section in sections {
-                @let current = (section.path == page.section).then_some("page");
-                a href=(scope.path(section.path)) aria-current=[current] {
-                    (icon(section.icon)) (section.name)
-                }
-            }
-            @if !scope.is_cluster() && !scope.is_own {
-                a href=(TENANTS.path) { (icon(TENANTS.icon)) "All tenants" }
-            }
-        }
+        (navigation(frame, page))
         form.account method="post" action="/logout" {
             p.small { (frame.user) br; span.quiet { (frame.role) } }
             button #theme .small type="button" hidden { "Theme" }
@@ -203,7 +140,14 @@ pub(crate) fn login_page(code: Option<&str>, problem: Option<&Problem>) -> Marku
                         button.solid autofocus { "Open the dashboard" }
                     }
                 } @else {
-                    p { (parts::prose("Run `nearstate login` on a node, and open its link.")) }
+                    form.stack method="post" action="/login" {
+                        label.field {
+                            span { "Token" }
+                            input type="password" name="token" required autofocus;
+                        }
+                        button.solid { "Log in" }
+                    }
+                    p.quiet { (parts::prose("Without a token, run `nearstate login` on a node.")) }
                 }
             }
         }
@@ -284,6 +228,8 @@ mod tests {
             role: Role::Reader,
             interval: Duration::from_secs(3),
             rollback: None,
+            features: &Features::default(),
+            other_nodes: Vec::new(),
             now_ms: 0,
         };
         let heading = Page { section: "/", title: "Overview", lead: "", is_live: true };

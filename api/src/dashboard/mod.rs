@@ -1,24 +1,29 @@
 //! The dashboard: pages and forms that the server renders, for operators with a browser.
 //!
 //! Each page has a handler that asks the cluster, and pure functions that turn the reports into
-//! HTML. A live page asks for itself again while it is visible; no task runs without a viewer.
+//! HTML. A live page asks for itself again while it is visible. Only the samples of the graphs are
+//! taken without a viewer.
 //!
 //! **Invariant:** Text from outside stays text. `maud` escapes it, [`layout`] makes control
 //! characters visible, and the server's policy lets browsers run no inline script.
 
 mod cached;
 mod demo;
+mod features;
 mod health;
 mod layout;
+mod navigation;
 mod pages;
 mod parts;
 mod readings;
 mod scope;
+mod traffic;
 mod trend;
 mod viewer;
 
 pub use demo::{DemoFigures, DemoLink};
 pub(crate) use layout::login_page;
+pub(crate) use traffic::{History, record_history};
 
 use crate::state::Api;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -37,7 +42,7 @@ const ICON: &str = include_str!("assets/icon.svg");
 
 /// The routes of all pages, forms and files.
 pub(crate) fn router() -> Router<Api> {
-    Router::new()
+    form_router()
         .route("/", get(overview::show))
         .route("/map", get(map::show))
         .route("/flows", get(flows::show))
@@ -60,7 +65,8 @@ pub(crate) fn router() -> Router<Api> {
         .route("/map/rebalance", get(placement::plan_rebalance).post(placement::rebalance))
         .route("/map/drain", get(placement::plan_drain).post(placement::drain))
         .route("/map/undrain", post(placement::undrain))
-        .route("/tenants", get(pages::tenants::list::show))
+        .route("/tenants", get(pages::tenants::list::show).post(pages::tenants::forms::add))
+        .route("/remove-tenant", post(pages::tenants::forms::remove))
         .nest("/tenants/{tenant}", tenant_router())
         .route("/demo/kill", post(demo::kill))
         .route("/assets/style.css", asset("text/css; charset=utf-8", STYLE))
@@ -69,10 +75,19 @@ pub(crate) fn router() -> Router<Api> {
         .layer(Extension(Arc::new(Readings::default())))
 }
 
+/// The forms that the cluster and each tenant have.
+fn form_router() -> Router<Api> {
+    use pages::{items, tokens};
+    Router::new()
+        .route("/items/{kind}", get(items::show).post(items::submit))
+        .route("/tokens", get(tokens::show).post(tokens::create))
+        .route("/tokens/revoke", post(tokens::revoke))
+}
+
 /// The pages of one tenant. No other page takes a viewer that is bound to a tenant.
 fn tenant_router() -> Router<Api> {
     use pages::{alerts, decisions, tenants};
-    Router::new()
+    form_router()
         .route("/", get(tenants::overview::show))
         .route("/flows", get(flows::show))
         .route("/drops", get(drops::show))

@@ -177,6 +177,18 @@ pub(super) fn tabs<'a>(tabs: impl IntoIterator<Item = (&'a str, String, bool)>) 
     }
 }
 
+/// A field for one line. The example stands in it while it is empty.
+pub(super) fn text_field(label: &dyn Render, name: &str, value: &str, example: &str) -> Markup {
+    let example = (!example.is_empty()).then(|| format!("e.g. {example}"));
+    html! {
+        label.field.grow {
+            span { (label.render()) }
+            input.mono name=(name) value=(value) placeholder=[example] autocapitalize="off"
+                spellcheck="false";
+        }
+    }
+}
+
 /// The command that does the same as a page or a form.
 pub(super) fn command(line: &str) -> Markup {
     html! { p.quiet.small { "In a terminal: " code { (line) } } }
@@ -210,6 +222,12 @@ pub(super) fn bytes(count: u64) -> String {
         Some((size, unit)) => format!("{:.1} {unit}", count as f64 / size),
         None => format!("{count} B"),
     }
+}
+
+pub(super) fn bit_rate(per_s: f64) -> String {
+    let units = [(1e12, "T"), (1e9, "G"), (1e6, "M"), (1e3, "k")];
+    let (size, prefix) = units.into_iter().find(|(size, _)| per_s >= *size).unwrap_or((1.0, ""));
+    format!("{} {prefix}bit/s", amount(per_s / size))
 }
 
 pub(super) fn duration(ms: u64) -> String {

@@ -1,12 +1,14 @@
 //! What the dashboard has read from the cluster. Each reading continues the trends of the last.
 
 use super::cached::Cached;
+use super::features::Features;
 use super::trend::Trend;
 use crate::clock::now_ms;
 use crate::problem::Problem;
 use nearstate_control::{
     BackendsReport, ClusterClient, ClusterLoad, ClusterStatus, NodeLoad, PoolsReport,
 };
+use nearstate_nf_node::config::tenant::DEFAULT_TENANT;
 use nearstate_store::{NodeId, ShardId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +20,8 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const MEMBERS_PER_INTERVAL: usize = 4;
 /// The pools change slowly, and are read once in so many intervals.
 const INTERVALS_PER_POOLS: u32 = 3;
+
+const FEATURES_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The state and the load of the cluster.
 #[derive(Debug)]
@@ -33,7 +37,7 @@ pub(super) struct Snapshot {
 pub(super) struct Trends {
     pub(super) packets_per_s: Trend,
     pub(super) drops_per_s: Trend,
-    pub(super) locality: Trend,
+    pub(super) bits_per_s: Trend,
     pub(super) entries: Trend,
     pub(super) entries_by_shard: BTreeMap<ShardId, Trend>,
 }
@@ -43,11 +47,7 @@ impl Snapshot {
         let sum = |rate: fn(&NodeLoad) -> f64| loads.iter().map(rate).reduce(|sum, it| sum + it);
         trends.packets_per_s.push_known(at_ms, sum(|load| load.packets_per_s));
         trends.drops_per_s.push_known(at_ms, sum(|load| load.drops_per_s));
-        let reading = loads.iter().filter_map(|it| Some((it.locality?, it.packets_per_s)));
-        let (local, all) = reading.fold((0.0, 0.0), |(local, all), (locality, packets)| {
-            (local + locality * packets, all + packets)
-        });
-        trends.locality.push_known(at_ms, (all > 0.0).then(|| local / all));
+        trends.bits_per_s.push_known(at_ms, sum(|load| load.bytes_per_s * 8.0));
         // A shard without an owner counts with its last known entries.
         for placement in status.map.shards.iter().skip(1) {
             if let Some((_, table)) = status.owned(placement.shard) {
@@ -78,6 +78,7 @@ pub(super) struct Readings {
     snapshot: Cached<Snapshot>,
     pools: Cached<Pools>,
     backends: Cached<BackendsReport>,
+    features: Cached<Features>,
 }
 
 impl Readings {
@@ -117,6 +118,26 @@ impl Readings {
             Ok(Snapshot::new(now_ms(), status?, loads, trends))
         };
         self.snapshot.get(self.lifetime(), ask).await
+    }
+
+    /// Returns what the cluster uses. A page does not wait long for its navigation.
+    pub(super) async fn features(&self, client: &ClusterClient) -> Arc<Features> {
+        let client = client.clone();
+        let last = self.features.last().unwrap_or_default();
+        let known = last.clone();
+        let ask = async move {
+            let mut all = known.renewed(&client).await?;
+            // Reading many tenants takes long, so the page stays once there was one.
+            if !all.has_seen_tenant {
+                all.has_seen_tenant =
+                    client.roster().await?.tenants.keys().any(|it| &**it != DEFAULT_TENANT);
+            }
+            let has_tenants = all.has_seen_tenant;
+            Ok(all.with("/tenants", has_tenants).with("/edge", client.edge().await?.is_some()))
+        };
+        let found =
+            tokio::time::timeout(FEATURES_TIMEOUT, self.features.get(self.lifetime(), ask)).await;
+        found.ok().and_then(Result::ok).unwrap_or(last)
     }
 
     pub(super) async fn backends(

@@ -1,14 +1,15 @@
 //! The caller of a page, and the way from a handler's result to the response.
 
+use super::features::Features;
 use super::layout::{self, Frame, Page};
 use super::parts;
 use super::readings::{Pools, Readings, Snapshot};
 use super::scope::Scope;
-use crate::access::{Caller, OrTenant, Role, Visit};
+use crate::access::{Caller, OrTenant, Role, Visit, transfer_code};
 use crate::clock::now_ms;
 use crate::problem::{Problem, ProblemKind};
 use crate::settings::{self, PendingRollback};
-use crate::state::Api;
+use crate::state::{Api, SERVERS_PREFIX};
 use axum::extract::{FromRequestParts, RawPathParams};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -32,6 +33,9 @@ pub(super) struct Viewer {
     /// Time after which a live page is asked for again.
     pub(super) interval: Duration,
     readings: Arc<Readings>,
+    features: Arc<Features>,
+    /// The code that moves the session to another node.
+    transfer: Option<String>,
     query: String,
 }
 
@@ -65,7 +69,23 @@ impl FromRequestParts<Api> for Viewer {
         let query = parts.uri.query().unwrap_or_default().to_owned();
         let api = api.clone();
         let interval = readings.interval();
-        Ok(Self { api, caller, client, scope, tenant, interval, readings, query })
+        let features = match &tenant {
+            Some(tenant) => Arc::new(Features::of_tenant(tenant)),
+            None => readings.features(api.client()).await,
+        };
+        let transfer = transfer_code(&parts.headers).filter(|_| !is_own);
+        Ok(Self {
+            api,
+            caller,
+            client,
+            scope,
+            tenant,
+            interval,
+            readings,
+            features,
+            transfer,
+            query,
+        })
     }
 }
 
@@ -183,6 +203,17 @@ impl Viewer {
         })
     }
 
+    /// Returns the name of each other node with a dashboard, and the link that logs in there.
+    fn other_nodes(&self) -> Vec<[String; 2]> {
+        let Some(own) = self.api.options().node.as_ref().filter(|_| !self.scope.is_own) else {
+            return Vec::new();
+        };
+
+        let records = self.api.records();
+        let others = records.under::<String>(SERVERS_PREFIX).filter(|(name, _)| *name != own.name);
+        others.map(|(name, url)| [name.to_owned(), url + "/login"]).collect()
+    }
+
     pub(super) fn page(&self, status: StatusCode, page: Page, content: &Markup) -> Response {
         let frame = Frame {
             cluster: &self.api.client().target().cluster,
@@ -191,8 +222,13 @@ impl Viewer {
             role: self.caller.role,
             interval: self.interval,
             rollback: self.rollback(),
+            features: &self.features,
+            other_nodes: self.other_nodes(),
             now_ms: now_ms(),
         };
-        (status, layout::page(&frame, page, content)).into_response()
+        // The script can read this header, and a saved page does not have it.
+        let code =
+            self.transfer.as_ref().map(|it| [("server-timing", format!("go;desc=\"{it}\""))]);
+        (status, code, layout::page(&frame, page, content)).into_response()
     }
 }

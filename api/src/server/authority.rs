@@ -73,7 +73,8 @@ impl Authority {
         server.is_ca = IsCa::ExplicitNoCa;
         let issuer = Issuer::new(authority_parameters(&self.name), KeyPair::from_pem(&self.key)?);
         let key = KeyPair::generate()?;
-        let chain = server.signed_by(&key, &issuer)?.pem();
+        // A host that joins knows only the hash of the authority.
+        let chain = server.signed_by(&key, &issuer)?.pem() + &self.certificate;
         Ok(Identity { chain: chain.into_bytes(), key: key.serialize_pem().into_bytes() })
     }
 }

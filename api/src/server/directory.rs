@@ -2,15 +2,13 @@
 
 use crate::limits::RETRY_PAUSE;
 use crate::problem::Problem;
-use crate::state::{Api, ApiOptions};
+use crate::state::{Api, ApiOptions, SERVERS_PREFIX as PREFIX};
 use nearstate_control::{ClusterClient, RequestError};
 use nearstate_nf_node::config::api::ApiTls;
 use nearstate_placement::Member;
 use nearstate_placement::system::records::{RecordChange, WRITES_MAX};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use tokio::time::sleep;
-
-const PREFIX: &str = "transient/api/servers/";
 
 /// Returns the URL of a server: with its first name, or else with its address or its node's.
 pub(super) fn url_of(ApiOptions { config, node, .. }: &ApiOptions, port: u16) -> String {
@@ -63,6 +61,12 @@ pub async fn server_url(client: &ClusterClient) -> Result<Option<String>, Reques
     let mut members: Vec<&Member> = map.alive().collect();
     members.sort_by_key(|member| !is_named(member));
     Ok(members.iter().find_map(|member| records.get(&format!("{PREFIX}{}", member.name))))
+}
+
+/// Returns the URL of one node's server, once that has started.
+#[doc(hidden)]
+pub async fn server_url_of(client: &ClusterClient, name: &str) -> Option<String> {
+    client.records().await.ok()?.get(&format!("{PREFIX}{name}"))
 }
 
 #[cfg(test)]

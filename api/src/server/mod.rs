@@ -7,11 +7,12 @@ mod authority;
 mod connection;
 mod directory;
 mod guard;
+pub mod joining;
 mod room;
 mod tls;
 
 pub use authority::authority_certificate;
-pub use directory::server_url;
+pub use directory::{server_url, server_url_of};
 pub(crate) use room::Client;
 pub use tls::{TlsError, check_tls_files};
 
@@ -144,7 +145,8 @@ fn listen(socket: TcpSocket, address: SocketAddr) -> Result<(Runtime, TcpListene
 }
 
 async fn serve(api: Api, listener: TcpListener, url: String, ended: oneshot::Receiver<()>) {
-    keep_running(&api, follow_records);
+    keep_running(&api, Api::keep_records_current);
+    keep_running(&api, dashboard::record_history);
     keep_running(&api, events::follow_map);
     keep_running(&api, events::follow_settings);
     keep_running(&api, events::follow_audit_log);
@@ -172,17 +174,6 @@ where
     });
 }
 
-/// Keeps the server's copy of the records up to date.
-async fn follow_records(api: Api) {
-    loop {
-        match api.client().newer_records(api.records().revision()).await {
-            Ok(Some(records)) => api.set_records(records),
-            Ok(None) => {}
-            Err(_) => sleep(RETRY_PAUSE).await,
-        }
-    }
-}
-
 fn router(api: &Api) -> Router {
     let unknown = || async {
         let detail = "this server has no such path; /v1/openapi.json lists those of the API";
@@ -191,6 +182,7 @@ fn router(api: &Api) -> Router {
     let other_method =
         || async { Problem::new(ProblemKind::Method, "use a method of the header `Allow`") };
     (v1::router().merge(login::router()).merge(dashboard::router()))
+        .route(joining::PATH, axum::routing::post(joining::admit))
         .fallback(unknown)
         .method_not_allowed_fallback(other_method)
         // The guard limits each body, by the caller.

@@ -97,7 +97,7 @@ impl Identity {
 }
 
 #[expect(deprecated, reason = "ring has no post-quantum algorithms, but the nodes link it anyway")]
-fn provider() -> CryptoProvider {
+pub(super) fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 

@@ -105,8 +105,17 @@ pub(crate) async fn apply(
     options: &ChangeOptions,
 ) -> Result<ChangeReport, Problem> {
     caller.require(Role::Operator)?;
-    let document = SettingsDocument::parse(text.as_bytes())?;
-    change(api, caller, "apply new settings", Change::Document(&document), options).await
+    apply_document(api, caller, &SettingsDocument::parse(text.as_bytes())?, options).await
+}
+
+/// Does [`apply`] for a document that may bring files.
+pub(crate) async fn apply_document(
+    api: &Api,
+    caller: &Caller,
+    document: &SettingsDocument,
+    options: &ChangeOptions,
+) -> Result<ChangeReport, Problem> {
+    change(api, caller, "apply new settings", Change::Document(document), options).await
 }
 
 /// Applies a kept version again.
@@ -160,7 +169,11 @@ async fn change(
     if options.dry_run {
         return attempts.await;
     }
-    let note = if options.note.is_empty() { String::new() } else { format!(": {}", options.note) };
+    let note = if ["", action].contains(&&*options.note) {
+        String::new()
+    } else {
+        format!(": {}", options.note)
+    };
     api.audited(caller, &format!("{action}{note}"), attempts).await
 }
 
@@ -234,7 +247,7 @@ async fn new_document(
     }
     let text = match change {
         Change::Document(document) if document.made_from().is_some() => return Ok(document.clone()),
-        Change::Document(document) => document.text().to_owned(),
+        Change::Document(document) => return Ok(document.clone().made_from_version(base)),
         Change::Edit(edit) => edit(&base.document)?,
         Change::Version(version) => {
             let earlier = api.client().settings(Some(version)).await?.document;

@@ -216,17 +216,17 @@ impl Editor {
     }
 }
 
-fn other_spelling() -> Problem {
+pub(crate) fn other_spelling() -> Problem {
     let detail = "the settings spell this part in an unusual way: change them as a whole";
     Problem::new(ProblemKind::Conflict, detail)
 }
 
 /// Returns one of the tables of a list, whether it is `[[name]]` or `name = [{ .. }]`.
-fn table_at(list: &mut Item, at: usize) -> Result<&mut dyn TableLike, Problem> {
+pub(crate) fn table_at(list: &mut Item, at: usize) -> Result<&mut dyn TableLike, Problem> {
     list.get_mut(at).and_then(Item::as_table_like_mut).ok_or_else(other_spelling)
 }
 
-fn push_table(list: &mut Item, table: InlineTable) {
+pub(crate) fn push_table(list: &mut Item, table: InlineTable) {
     if let Some(tables) = list.as_array_of_tables_mut() {
         tables.push(table.into_table());
     } else if let Some(values) = list.as_array_mut() {
@@ -234,7 +234,7 @@ fn push_table(list: &mut Item, table: InlineTable) {
     }
 }
 
-fn remove_table(list: &mut Item, at: usize) {
+pub(crate) fn remove_table(list: &mut Item, at: usize) {
     if let Some(tables) = list.as_array_of_tables_mut() {
         tables.remove(at);
     } else if let Some(values) = list.as_array_mut() {
@@ -243,7 +243,7 @@ fn remove_table(list: &mut Item, at: usize) {
 }
 
 /// Sets a value, and keeps the comment behind it.
-fn set(table: &mut dyn TableLike, key: &str, mut value: Value) {
+pub(crate) fn set(table: &mut dyn TableLike, key: &str, mut value: Value) {
     match table.get_mut(key).and_then(Item::as_value_mut) {
         Some(old) => {
             *value.decor_mut() = old.decor().clone();
@@ -287,7 +287,7 @@ fn set_gap(list: &mut Array, at: usize, gap: &str) {
 }
 
 /// Inserts a value in the layout of the list. Comments stay with their elements.
-fn insert(list: &mut Array, at: usize, value: Value) {
+pub(crate) fn insert(list: &mut Array, at: usize, value: Value) {
     let old = gap(list, at);
     let Some(line_end) = old.find('\n') else {
         let is_one_line = !list.to_string().trim().contains('\n');
@@ -303,7 +303,7 @@ fn insert(list: &mut Array, at: usize, value: Value) {
 }
 
 /// Removes a value with its comments. Other comments stay with their elements.
-fn remove(list: &mut Array, at: usize) {
+pub(crate) fn remove(list: &mut Array, at: usize) {
     let before = gap(list, at);
     let after = gap(list, at + 1);
     list.remove(at);

@@ -11,6 +11,7 @@ mod feedback;
 mod flows;
 mod functions;
 mod input;
+mod items;
 mod listing;
 mod live;
 mod nat;
@@ -66,6 +67,7 @@ fn routes() -> (Router<Api>, utoipa::openapi::OpenApi) {
         ("routing", routing::routes()),
         ("settings", settings::routes()),
         ("rules, forwards and backends", parts::routes()),
+        ("items by name", items::routes()),
         ("feedback", feedback::routes()),
         ("sets", sets::routes()),
         ("tenants", tenants::routes()),

@@ -1,16 +1,19 @@
 //! Tokens and sessions, and the audit log of what their callers have changed.
 
 use super::input::{Object, Path, Query, page_size};
+use super::settings::ChangeHeader;
 use crate::access::{
-    Administrator, Caller, Credential, Issued, Operator, Role, TokenRequest, issuing_token,
-    list_credentials,
+    AccessError, Administrator, Caller, Credential, Issued, Operator, Role, TokenRequest,
+    check_terms, issuing_token, list_credentials,
 };
 use crate::audit::AuditEntry;
 use crate::problem::Problem;
 use crate::state::Api;
 use axum::Json;
 use axum::extract::State;
+use axum::http::HeaderMap;
 use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use utoipa::{IntoParams, ToSchema};
@@ -20,7 +23,7 @@ use utoipa_axum::routes;
 pub(super) fn routes() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
         .routes(routes!(list_tokens, create_token))
-        .routes(routes!(revoke_token))
+        .routes(routes!(get_token, put_token, revoke_token))
         .routes(routes!(list_audit_entries))
 }
 
@@ -76,6 +79,78 @@ async fn create_token(
     Object(new): Object<NewToken>,
 ) -> Result<(StatusCode, Json<Issued>), Problem> {
     new.issue(&api, &caller, None).await
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TokenTerms {
+    role: Role,
+    /// Seconds from its creation until the token expires.
+    #[schema(minimum = 1, maximum = 315360000, example = 86400)]
+    lifetime_s: u64,
+}
+
+pub(super) async fn find(api: &Api, name: &str) -> Result<Option<Credential>, Problem> {
+    Ok(list_credentials(api.client()).await?.into_iter().find(|it| it.name == name))
+}
+
+impl TokenTerms {
+    pub(super) async fn ensure(
+        self,
+        api: &Api,
+        caller: &Caller,
+        tenant: Option<String>,
+        name: String,
+        headers: &HeaderMap,
+    ) -> Result<Response, Problem> {
+        let Self { role, lifetime_s } = self;
+        check_terms(&name, Duration::from_secs(lifetime_s))?;
+        let full = tenant.as_ref().map_or_else(|| name.clone(), |it| format!("{it}/{name}"));
+        let found = find(api, &full).await?;
+        ChangeHeader::read(headers)?.check_existence(found.is_some())?;
+        match found {
+            Some(same)
+                if (same.role, (same.expires_ms - same.created_ms) / 1000)
+                    == (role, lifetime_s) =>
+            {
+                return Ok(Json(same).into_response());
+            }
+            Some(_) => api.revoke(&full, caller).await?,
+            None => {}
+        }
+        Ok(NewToken { name, role, lifetime_s }.issue(api, caller, tenant).await?.into_response())
+    }
+}
+
+/// Shows a token without its secret.
+#[utoipa::path(
+    get, path = "/v1/tokens/{name}", security(("token" = ["administrator"])),
+    params(("name" = String, Path, example = "ci")), responses((status = OK, body = Credential))
+)]
+async fn get_token(
+    State(api): State<Api>,
+    _: Administrator,
+    Path(name): Path<String>,
+) -> Result<Json<Credential>, Problem> {
+    find(&api, &name).await?.map(Json).ok_or_else(|| AccessError::Unknown(name).into())
+}
+
+/// Creates a token, or replaces one with another role or lifetime.
+///
+/// Only the status 201 comes with a secret. With 200 the token stays as it is.
+#[utoipa::path(
+    put, path = "/v1/tokens/{name}", security(("token" = ["administrator"])),
+    params(("name" = String, Path, example = "ci")), request_body = TokenTerms,
+    responses((status = CREATED, body = Issued), (status = OK, body = Credential))
+)]
+async fn put_token(
+    State(api): State<Api>,
+    Administrator(caller): Administrator,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+    Object(terms): Object<TokenTerms>,
+) -> Result<Response, Problem> {
+    terms.ensure(&api, &caller, None, name, &headers).await
 }
 
 /// Ends a token, a login link or a session at all nodes.

@@ -34,6 +34,9 @@ pub struct BackendsReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct ServiceStatus {
+    /// Its name in the settings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     /// `tcp` or `udp`.
     pub protocol: &'static str,
     /// The endpoint that clients connect to.
@@ -64,6 +67,9 @@ pub struct BackendStatus {
     pub endpoint: SocketAddr,
     /// The name in DNS that has, or had, this address.
     pub name: Option<String>,
+    /// Its name in the settings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub item: Option<String>,
     /// Its limit of connections.
     pub max_connections: Option<u32>,
     /// Its share of new connections. With 0 it drains.
@@ -122,9 +128,16 @@ impl BackendsReport {
 impl ServiceStatus {
     /// Names a backend for people.
     #[doc(hidden)]
-    pub fn label_of(&self, BackendStatus { endpoint, name, .. }: &BackendStatus) -> String {
+    pub fn label_of(&self, BackendStatus { endpoint, name, item, .. }: &BackendStatus) -> String {
         let end = if self.keeps_port { endpoint.ip().to_string() } else { endpoint.to_string() };
-        name.iter().fold(end, |end, name| format!("{end} ({name})"))
+        item.iter().chain(name).fold(end, |end, name| format!("{end} ({name})"))
+    }
+
+    /// Names the service for people.
+    #[doc(hidden)]
+    pub fn label(&self) -> String {
+        let name = self.name.as_ref().map(|it| format!("{it}, ")).unwrap_or_default();
+        format!("{name}{} {}", self.protocol, self.full_address)
     }
 
     /// Names the method and the check.
@@ -182,6 +195,7 @@ impl Answers<'_> {
             Some((name.host.clone(), problem))
         });
         ServiceStatus {
+            name: service.name.map(String::from),
             full_address: service.written_address(),
             keeps_port: service.keeps_port,
             failing_names: failing_names.collect(),
@@ -217,6 +231,7 @@ impl Answers<'_> {
         BackendStatus {
             endpoint: backend.endpoint,
             name: backend.of_name.map(|at| service.named_backends[at].host.clone()),
+            item: backend.name.map(String::from),
             max_connections: backend.max_connections,
             weight: backend.weight,
             backup: backend.backup,

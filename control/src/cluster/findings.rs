@@ -247,6 +247,11 @@ impl MemberStatus {
         self.faults().into_iter().map(|fault| fault.note()).collect()
     }
 
+    fn dead_uplinks(&self) -> String {
+        let names = self.report().into_iter().flat_map(|it| &it.counters);
+        Vec::from_iter(names.filter_map(|(name, _)| name.strip_prefix("uplink_down:"))).join(", ")
+    }
+
     fn faults(&self) -> Vec<NodeFault> {
         let hops = self.report().map(SilentNextHop::all_in).unwrap_or_default();
         let down = self.counter("interfaces_down");
@@ -262,6 +267,7 @@ impl MemberStatus {
         };
         let all = [
             stall,
+            (self.counter("silent") > 0).then_some(NodeFault::Silent),
             self.has_outdated_files().then_some(NodeFault::OutdatedFiles),
             self.has_unsaved_settings().then_some(NodeFault::UnsavedSettings),
             (self.counter("settings_unusable") > 0).then_some(NodeFault::UnusableSettings),
@@ -273,7 +279,7 @@ impl MemberStatus {
             (self.counter("bgp_announces_nothing") > 0).then_some(NodeFault::AnnouncesNothing),
             (self.counter("attachments_misplaced") > 0).then_some(NodeFault::Misplaced),
             (self.counter("ports_blocked") > 0).then_some(NodeFault::PortBlocked),
-            (self.counter("uplinks_down") > 0).then_some(NodeFault::UplinkDown),
+            (self.counter("uplinks_down") > 0).then(|| NodeFault::UplinkDown(self.dead_uplinks())),
             (sessions > 0).then_some(NodeFault::SessionsDown(sessions)),
             (of_edge > 0).then_some(NodeFault::EdgeSessionsDown(of_edge)),
             (self.counter("edge_tables_full") > 0).then_some(NodeFault::EdgeTablesFull),
@@ -324,7 +330,8 @@ enum NodeFault {
     SilentNextHops(Vec<SilentNextHop>),
     Misplaced,
     PortBlocked,
-    UplinkDown,
+    Silent,
+    UplinkDown(String),
     AnnouncesNothing,
     SessionsDown(u64),
     EdgeSessionsDown(u64),
@@ -350,7 +357,8 @@ impl NodeFault {
             Self::AnnouncesNothing => "it announces no routes by BGP".to_owned(),
             Self::Misplaced => "its attachments do not fit the zones or the uplinks".to_owned(),
             Self::PortBlocked => "one of its links is up, but passes no frames".to_owned(),
-            Self::UplinkDown => "an uplink is down".to_owned(),
+            Self::Silent => "it is silent, and forwards nothing".to_owned(),
+            Self::UplinkDown(names) => format!("an uplink is down: {names}"),
             Self::SessionsDown(peers) => format!("it has no BGP session with {peers} of its peers"),
             Self::EdgeSessionsDown(peers) => {
                 format!("the edge has no BGP session with {peers} of its peers")
@@ -388,8 +396,9 @@ impl NodeFault {
             Self::EdgeUnreadable => "Give it the program of the other nodes.",
             Self::Misplaced => "Its log names them.",
             Self::PortBlocked => "Its log names the attachment. Check that port of the switch.",
-            Self::UplinkDown => {
-                "Its log names it. Check its `probes`, and its default route in `nearstate routes`."
+            Self::Silent => "Run `nearstate take-over` on the old gateway.",
+            Self::UplinkDown(_) => {
+                "Check its `probes`, and its default route in `nearstate routes`."
             }
             Self::SilentNextHops(_) => "Check the gateways of its routes, and the links to them.",
         }

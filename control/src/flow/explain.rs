@@ -181,6 +181,7 @@ impl ClusterClient {
         named: NamedFlow,
         side: Option<Side>,
     ) -> Result<FlowReport, FlowError> {
+        let named = named.with_any_source_port();
         named.check()?;
         let client = self.within_id(named.tenant).await;
         let explain = || client.explain_once(named, side);

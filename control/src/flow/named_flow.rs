@@ -85,6 +85,15 @@ impl NamedFlow {
         Self { tenant, ..self }
     }
 
+    /// Gives a client without a port the first ephemeral one, because few rules depend on it.
+    pub(super) fn with_any_source_port(mut self) -> Self {
+        const FIRST_EPHEMERAL: u16 = 49_152;
+        if matches!(self.protocol, TCP | UDP) && self.one.port() == 0 && self.other.is_some() {
+            self.one.set_port(FIRST_EPHEMERAL);
+        }
+        self
+    }
+
     /// The one or two endpoints.
     pub(super) fn endpoints(&self) -> impl Iterator<Item = Endpoint> + use<> {
         core::iter::once(self.one).chain(self.other).map(endpoint)

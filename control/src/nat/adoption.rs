@@ -4,6 +4,7 @@ use crate::client::{ClusterClient, RequestError, To};
 use nearstate_nf_node::service::adoption::{
     ADOPTED_MAX, Adopted, AdoptionQuestion, OpenConnection,
 };
+use nearstate_nf_node::service::take_over::{TakeOverAnswer, TakeOverQuestion};
 
 impl ClusterClient {
     /// Returns the outcome of each connection. A repeated call changes nothing.
@@ -15,5 +16,14 @@ impl ClusterClient {
             outcomes.extend(self.send(To::Any, &question).await?.answer);
         }
         Ok(outcomes)
+    }
+
+    /// Sends a question of a take-over to any node.
+    #[doc(hidden)]
+    pub async fn take_over(
+        &self,
+        question: &TakeOverQuestion,
+    ) -> Result<TakeOverAnswer, RequestError> {
+        Ok(self.send(To::Any, question).await?.answer)
     }
 }

@@ -312,7 +312,7 @@ fn access(
 /// Connects the packet threads. Those of a node without usable settings must pass no packet.
 fn siblings(bells: &[Arc<Doorbell>], half: &StoreHalf) -> Vec<Sibling> {
     let siblings = Sibling::group(bells);
-    if *half.state().lacks_chain.borrow() {
+    if *half.state().lacks_chain.borrow() || half.state().is_silent() {
         siblings.iter().for_each(Sibling::begin_on_standby);
     }
     siblings

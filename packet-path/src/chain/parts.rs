@@ -49,7 +49,7 @@ pub(super) fn check(config: &ChainConfig, slots: u32) -> Result<(), ChainConfigE
     check_functions(config)?;
     config.timeouts.check()?;
     config.pcp.check()?;
-    Ok(())
+    config.check_item_names()
 }
 
 /// Checks that a chain has a function. Only a customer may have none.

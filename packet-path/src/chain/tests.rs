@@ -145,6 +145,7 @@ fn invalid_exceptions_of_a_nat_are_refused() {
     let said = refusal(&|nat| nat.untranslated = vec!["10.0.0.0/8".parse().unwrap(); 65]);
     assert!(said.contains("untranslated has 65 prefixes; at most 64 are looked through"), "{said}");
     let mapping = StaticConfig {
+        name: None,
         further_ports: 0,
         external: "203.0.113.9".parse().unwrap(),
         inside: "10.0.0.9".parse().unwrap(),

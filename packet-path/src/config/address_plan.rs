@@ -137,7 +137,10 @@ impl Section<'_> {
 
     /// Returns the static mappings, and the services with ports that a pool could give out.
     fn forwards(self) -> impl Iterator<Item = StaticConfig> {
-        self.mappings.iter().copied().chain(self.services.iter().flat_map(as_forwards))
+        self.mappings
+            .iter()
+            .map(StaticConfig::unnamed)
+            .chain(self.services.iter().flat_map(as_forwards))
     }
 
     /// Returns an external endpoint of each port forward in each of its port blocks.
@@ -158,7 +161,7 @@ fn as_forwards(service: &ServiceConfig) -> impl Iterator<Item = StaticConfig> {
         let further_ports = range.last_port.checked_sub(port)?;
         let end = StaticEnd { address: service.address.ip(), port: Some(port) };
         let protocol = Some(service.protocol);
-        Some(StaticConfig { external: end, inside: end, protocol, further_ports })
+        Some(StaticConfig { name: None, external: end, inside: end, protocol, further_ports })
     })
 }
 
@@ -372,7 +375,7 @@ impl AddressPlan {
         let nat = config.nat.as_mut().map(|nat| &mut nat.static_mappings);
         let nat64 = config.nat64.as_mut().map(|nat| &mut nat.static_mappings);
         for mappings in nat.into_iter().chain(nat64) {
-            mappings.retain(|mapping| !self.waiting.contains(mapping));
+            mappings.retain(|mapping| !self.waiting.contains(&mapping.unnamed()));
         }
         if let Some(balancer) = &mut config.load_balancer {
             balancer

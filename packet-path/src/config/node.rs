@@ -269,6 +269,9 @@ pub struct NodeConfig {
     /// launcher.
     #[serde(default)]
     pub end_with_stdin: bool,
+    /// Whether the node answers and announces nothing until `nearstate take-over`.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub silent: bool,
     /// Where the node serves the REST API and the dashboard. `None`: nowhere.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api: Option<ApiConfig>,
@@ -430,6 +433,12 @@ impl NodeConfig {
             return Err(NodeConfigError::Conflict(
                 "`chain.remote` lets packets leave at other nodes, but the program behind a port \
                  of this kind waits for them here: use `remote = \"read\"`",
+            ));
+        }
+        if self.silent && self.durability != Durability::Disk {
+            return Err(NodeConfigError::Conflict(
+                "`silent` needs `durability = \"disk\"`: a cluster in memory would forget its \
+                 take-over at a restart",
             ));
         }
         self.check_paths()?;

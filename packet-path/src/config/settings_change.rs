@@ -362,8 +362,8 @@ fn external_ends(nat: &str, old: Section<'_>, new: Section<'_>, lines: &mut Vec<
              addresses (`nearstate nat pools` shows how many mappings are left)"
         ));
     }
-    let old = old.mappings.iter().map(text);
-    let new = new.mappings.iter().map(text);
+    let old = old.mappings.iter().map(|it| text(&it.unnamed()));
+    let new = new.mappings.iter().map(|it| text(&it.unnamed()));
     if !old.clone().eq(new.clone()) {
         lines.push(format!(
             "{nat} static mappings: {}; a new one waits while another host uses its external port, \

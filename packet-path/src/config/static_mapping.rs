@@ -21,7 +21,7 @@
 //! The pool never gives out an external endpoint of a static mapping. Its address is not in the
 //! pool, or the pool reserves the block of its port. So no port has two holders (RFC 4787 REQ-3).
 
-use crate::config::chain::{ChainConfigError, ServiceProtocol};
+use crate::config::chain::{ChainConfigError, ItemName, ServiceProtocol};
 use crate::packet::parsed::IpVersion;
 use core::fmt;
 use core::net::{IpAddr, SocketAddr};
@@ -191,6 +191,8 @@ pub(crate) fn one_of_each_block(ports: RangeInclusive<u16>) -> impl Iterator<Ite
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Written", into = "Written")]
 pub struct StaticConfig {
+    /// Its name.
+    pub name: Option<ItemName>,
     /// The external endpoint.
     pub external: StaticEnd,
     /// The inside endpoint that it belongs to.
@@ -205,6 +207,8 @@ pub struct StaticConfig {
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Written {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    name: Option<ItemName>,
     external: StaticPorts,
     inside: StaticPorts,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -214,12 +218,12 @@ struct Written {
 impl TryFrom<Written> for StaticConfig {
     type Error = String;
 
-    fn try_from(Written { external, inside, protocol }: Written) -> Result<Self, String> {
+    fn try_from(Written { name, external, inside, protocol }: Written) -> Result<Self, String> {
         let further_ports = external.further_ports;
         if ![0, further_ports].contains(&inside.further_ports) {
             return Err(unequal_ranges(external, inside));
         }
-        Ok(Self { external: external.first, inside: inside.first, protocol, further_ports })
+        Ok(Self { name, external: external.first, inside: inside.first, protocol, further_ports })
     }
 }
 
@@ -228,11 +232,21 @@ impl From<StaticConfig> for Written {
         let mut inside = config.inside_ports();
         // The first port says all, also about a range that `checked` refuses.
         inside.further_ports = 0;
-        Self { external: config.external_ports(), inside, protocol: config.protocol }
+        Self {
+            name: config.name,
+            external: config.external_ports(),
+            inside,
+            protocol: config.protocol,
+        }
     }
 }
 
 impl StaticConfig {
+    /// Returns the mapping for comparisons, so that a new name does not make it a new mapping.
+    pub(crate) const fn unnamed(&self) -> Self {
+        Self { name: None, ..*self }
+    }
+
     /// Returns the external endpoint with its range.
     #[must_use]
     pub const fn external_ports(&self) -> StaticPorts {
@@ -274,7 +288,7 @@ impl StaticConfig {
         pool: &PoolSpec,
         family: IpVersion,
     ) -> Result<StaticMapping, ChainConfigError> {
-        let Self { external, inside, protocol, further_ports } = *self;
+        let Self { external, inside, protocol, further_ports, .. } = *self;
         let wrong = |why: &str| {
             let external = self.external_ports().to_string();
             Err(ChainConfigError::Static { external, why: why.to_owned() })
@@ -327,7 +341,13 @@ mod tests {
 
     fn config(external: &str, inside: &str, protocol: Option<ServiceProtocol>) -> StaticConfig {
         let end = |text: &str| text.parse().unwrap();
-        StaticConfig { external: end(external), inside: end(inside), protocol, further_ports: 0 }
+        StaticConfig {
+            name: None,
+            external: end(external),
+            inside: end(inside),
+            protocol,
+            further_ports: 0,
+        }
     }
 
     #[test]

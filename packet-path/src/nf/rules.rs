@@ -42,7 +42,10 @@ use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::Endpoint;
 pub(crate) use ranges::{IPV4, Span};
 pub(crate) use selector::{IcmpAnswer, Point, Selector};
-pub(crate) use sets::{Set, SetBuilder, Sets, check_count, domains_in, elements_of, words_in};
+pub(crate) use sets::{
+    NAME_BYTES_MAX, Set, SetBuilder, Sets, check_count, check_name, domains_in, elements_of,
+    words_in,
+};
 use thiserror::Error;
 pub(crate) use zones::Passage;
 

@@ -17,7 +17,8 @@ pub mod link;
 mod link_watch;
 mod long_input;
 pub mod memory;
-mod netlink;
+#[doc(hidden)]
+pub mod netlink;
 mod next_burst;
 mod open_interface;
 mod packet_link;

@@ -176,7 +176,7 @@ fn ask<T>(request: &[u8], read: fn(&[u8]) -> Option<T>) -> io::Result<Vec<T>> {
 }
 
 /// Sends a request, and reads answers up to the first acknowledgement or error.
-pub(super) fn ask_on<T>(
+pub fn ask_on<T>(
     socket: &OwnedFd,
     request: &[u8],
     read: fn(&[u8]) -> Option<T>,
@@ -269,7 +269,18 @@ fn request(index: u32, flags: i32) -> Vec<u8> {
     message(libc::RTM_GETLINK, flags, &body)
 }
 
-pub(super) fn message(kind: u16, flags: i32, body: &[u8]) -> Vec<u8> {
+pub fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+    let length = 4 + value.len() as u16;
+    let mut bytes = [&length.to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
+    bytes.resize(length.next_multiple_of(4).into(), 0);
+    bytes
+}
+
+pub fn nested(kind: u16, parts: &[Vec<u8>]) -> Vec<u8> {
+    attribute(kind | libc::NLA_F_NESTED as u16, &parts.concat())
+}
+
+pub fn message(kind: u16, flags: i32, body: &[u8]) -> Vec<u8> {
     let mut bytes = [&[0; MESSAGE_HEADER_BYTES], body].concat();
     let length = bytes.len() as u32;
     bytes[..4].copy_from_slice(&length.to_ne_bytes());
@@ -282,7 +293,7 @@ fn read_errno(body: &[u8]) -> i32 {
     field(body, 0).map_or(libc::EPROTO, |code| i32::from_ne_bytes(code).saturating_neg())
 }
 
-fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+pub fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
 
@@ -298,7 +309,7 @@ fn messages(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
 }
 
 /// Returns the type and the value of each attribute.
-fn attributes(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+pub fn attributes(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     core::iter::from_fn(move || {
         let length = usize::from(u16::from_ne_bytes(field(rest, 0)?));
         let kind = u16::from_ne_bytes(field(rest, 2)?) & libc::NLA_TYPE_MASK as u16;

@@ -9,6 +9,8 @@
 mod passes;
 mod router_steps;
 mod simulated_commit;
+#[doc(hidden)]
+pub mod take_over;
 mod tenant_steps;
 mod text;
 

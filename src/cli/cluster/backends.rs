@@ -60,14 +60,16 @@ fn narrow(service: &mut ServiceStatus, selection: &BackendEnd) -> bool {
             it.ip() == end.ip() && has_port(&service.full_address, it.port())
         }
         BackendEnd::Endpoint(it) => *it == end,
-        BackendEnd::Name { host, .. } => {
-            name.is_some_and(|it| it.trim_end_matches('.') == host.trim_end_matches('.'))
-        }
+        BackendEnd::Name { host, .. } => name.is_some_and(|it| {
+            it.trim_end_matches('.').eq_ignore_ascii_case(host.trim_end_matches('.'))
+        }),
     };
-    let is_named = selects(service.address, true, None);
-    service
-        .backends
-        .retain(|it| is_named || selects(it.endpoint, service.keeps_port, it.name.as_ref()));
+    let is_named = selects(service.address, true, service.name.as_ref());
+    service.backends.retain(|it| {
+        is_named
+            || selects(it.endpoint, service.keeps_port, it.name.as_ref())
+            || selects(it.endpoint, false, it.item.as_ref())
+    });
     is_named || !service.backends.is_empty()
 }
 
@@ -147,12 +149,8 @@ fn service_text(report: &BackendsReport, service: &ServiceStatus) -> String {
             vec![service.label_of(backend), health, backend.weight.to_string(), backend.load()];
         table.row(cells, backend.trouble());
     }
-    let ServiceStatus { protocol, full_address: address, problem, failing_names, .. } = service;
+    let ServiceStatus { problem, failing_names, .. } = service;
     let names = failing_names.iter().map(|(name, why)| format!("The name {name} fails: {why}.\n"));
     let problem: String = names.chain(problem.map(|problem| format!("{problem}\n"))).collect();
-    format!(
-        "{protocol} {address}: {}\n{}{problem}",
-        service.summary(),
-        table.render(screen_width())
-    )
+    format!("{}: {}\n{}{problem}", service.label(), service.summary(), table.render(screen_width()))
 }

@@ -8,7 +8,8 @@ use crate::cli::CommandResult;
 use crate::cli::configuration::{line_of, refuse_other_file};
 use crate::cli::report_text::{addresses_wait, silent_shards};
 use clap::{Args, Subcommand, ValueHint};
-use nearstate_api::unified_diff;
+use nearstate_api::items::Console;
+use nearstate_api::{server_url, unified_diff};
 use nearstate_control::{
     ApplyOptions, ApplyReport, ClusterClient, DocumentError, SettingsDocument, SettingsError,
     SettingsHistory, SettingsReport, ValueChange, VersionSource,
@@ -38,6 +39,10 @@ pub(in crate::cli) enum ConfigCommand {
     Undo(UndoArgs),
     /// Apply a version from the history again
     Revert(RevertArgs),
+    /// Keep a change that was made with --confirm-within
+    Confirm(HistoryArgs),
+    /// Take such a change back at once
+    Rollback(HistoryArgs),
 }
 
 /// The options of `nearstate config show`.
@@ -86,9 +91,11 @@ pub(in crate::cli) struct ApplyArgs {
     file: FileArgs,
     #[command(flatten)]
     how: ApplyFlags,
+    #[command(flatten)]
+    confirm: ConfirmFlag,
 }
 
-/// The options of `nearstate config history`.
+/// The options of the commands that take no arguments.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct HistoryArgs {
     #[command(flatten)]
@@ -116,6 +123,36 @@ pub(in crate::cli) struct RevertArgs {
     how: ApplyFlags,
 }
 
+/// The flag of a timed rollback.
+#[derive(Debug, Args)]
+pub(super) struct ConfirmFlag {
+    /// Take the change back unless it is confirmed within this time, such as 2m
+    #[arg(long, value_name = "TIME", value_parser = super::tenant::whole_seconds)]
+    confirm_within: Option<u32>,
+}
+
+impl ConfirmFlag {
+    /// Returns the seconds, if a node would carry the rollback out.
+    pub(super) async fn checked(
+        &self,
+        client: &ClusterClient,
+        tenant: Option<&str>,
+    ) -> Result<Option<u32>, Box<dyn std::error::Error>> {
+        if self.confirm_within.is_some() && tenant.is_none() && server_url(client).await?.is_none()
+        {
+            return Err("only a node with `[api]` rolls settings back: add it to one".into());
+        }
+        Ok(self.confirm_within)
+    }
+
+    pub(super) fn remind(&self, tenant: Option<&str>) {
+        let command =
+            tenant.map_or("config confirm".to_owned(), |it| format!("tenant confirm {it}"));
+        self.confirm_within
+            .inspect(|it| eprintln!("run `nearstate {command}` within {it} s to keep the change"));
+    }
+}
+
 impl ApplyFlags {
     pub(super) fn options(&self) -> ApplyOptions {
         let mut options = ApplyOptions::default();
@@ -136,11 +173,29 @@ pub(in crate::cli) async fn run(command: &ConfigCommand) -> CommandResult {
             query.print(&settings, |settings| print!("{}", settings.to_editable()));
         }
         ConfigCommand::Diff(args) => return diff(args).await,
-        ConfigCommand::Apply(ApplyArgs { file: FileArgs { query, file }, how }) => {
+        ConfigCommand::Apply(ApplyArgs { file: FileArgs { query, file }, how, confirm }) => {
             let client = query.client()?;
             let options = how.options();
             let document = read_document(file)?;
-            replace(&client, query, &options, client.apply_settings(&document, &options)).await?;
+            if let Some(within_s) = confirm.checked(&client, None).await? {
+                let report = Console::open(client.clone())
+                    .await?
+                    .try_out(&document, &options, within_s)
+                    .await?;
+                print_applied(&client, query, &options, &report).await;
+                report.applied.then(|| confirm.remind(None));
+            } else {
+                replace(&client, query, &options, client.apply_settings(&document, &options))
+                    .await?;
+            }
+        }
+        ConfigCommand::Confirm(HistoryArgs { query }) => {
+            Console::open(query.client()?).await?.confirm().await?;
+            query.print_line(&serde_json::json!({ "stays": true }), "the change stays");
+        }
+        ConfigCommand::Rollback(HistoryArgs { query }) => {
+            Console::open(query.client()?).await?.roll_back().await?;
+            query.print_line(&serde_json::json!({ "stays": false }), "the change is taken back");
         }
         ConfigCommand::History(HistoryArgs { query }) => {
             let client = query.client()?;
@@ -303,7 +358,7 @@ async fn warn_of_doubt(client: &ClusterClient) {
     }
 }
 
-fn print_warnings(warnings: &[String]) {
+pub(super) fn print_warnings(warnings: &[String]) {
     warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
 }
 

@@ -8,6 +8,7 @@ pub(super) mod domains;
 pub(super) mod drain;
 pub(super) mod edge;
 pub(super) mod forget;
+pub(super) mod items;
 pub(super) mod judge;
 pub(super) mod rebalance;
 pub(super) mod reload;

@@ -19,6 +19,8 @@ use std::sync::Arc;
 /// The subcommands of `nearstate tenant`.
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum TenantCommand {
+    /// Add a tenant with one VLAN behind a firewall and a NAT
+    Add(super::items::NewTenantArgs),
     /// Add tenants, or change them to what their files say, while packets flow
     Apply(ApplyArgs),
     /// List the tenants with their VLANs, addresses and entries
@@ -63,7 +65,7 @@ pub(in crate::cli) struct ApplyArgs {
     confirm_within: Option<u32>,
 }
 
-fn whole_seconds(text: &str) -> Result<u32, String> {
+pub(super) fn whole_seconds(text: &str) -> Result<u32, String> {
     let seconds = text.parse().or_else(|_| humantime::parse_duration(text).map(|it| it.as_secs()));
     let seconds = seconds.ok().and_then(|seconds| u32::try_from(seconds).ok());
     seconds.ok_or_else(|| "give seconds, or a time such as 90s or 2m".to_owned())
@@ -116,6 +118,7 @@ pub(in crate::cli) struct ShowArgs {
 /// Runs the command.
 pub(in crate::cli) async fn run(command: &TenantCommand) -> CommandResult {
     match command {
+        TenantCommand::Add(args) => super::items::add_tenant(args).await,
         TenantCommand::Apply(args) => apply(args).await,
         TenantCommand::List(ListArgs { query }) => {
             let list = query.client()?.tenants(None).await?;

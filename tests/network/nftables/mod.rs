@@ -1,6 +1,7 @@
 //! nftables judges the firewall: the same rules must give each packet the same verdict, and each
 //! rule the same count. The frame around the rules has the differences that docs/rules.md lists.
 
+mod imported;
 mod policy;
 
 use crate::rig::{NODES, Rig, can_use};
@@ -35,6 +36,12 @@ fn conversation(number: u16, dice: &mut Dice) -> impl Iterator<Item = (Side, Vec
     let [a, b] = [host, (host + 1 + dice.below(63)) % 64].map(|it| address(is_v6, it));
     let client = Endpoint::new(a.parse().unwrap(), 2000 + number);
     let server = Endpoint::new(b.parse().unwrap(), 1 + dice.below(40) as u16);
+    let frames = frames_between(client, server, dice);
+    let side = [Side::Inside, Side::Outside][dice.below(2)];
+    [side, side.opposite()].into_iter().cycle().zip(frames)
+}
+
+fn frames_between(client: Endpoint, server: Endpoint, dice: &mut Dice) -> Vec<Vec<u8>> {
     let packets = match dice.below(3) {
         0 => [
             PacketBuilder::tcp(client, server).flags(SYN).seq(100).ack(0),
@@ -50,10 +57,10 @@ fn conversation(number: u16, dice: &mut Dice) -> impl Iterator<Item = (Side, Vec
         }
     };
     let frames = packets.map(|packet| packet.build());
+    let is_v6 = frames[0][12..14] == [0x86, 0xdd];
     let kinds = if is_v6 { [(1, 4), (3, 0)] } else { [(3, 3), (11, 0)] };
     let error = PacketBuilder::icmp_error(server, kinds[dice.below(2)], &frames[0]).build();
-    let side = [Side::Inside, Side::Outside][dice.below(2)];
-    [side, side.opposite()].into_iter().cycle().zip(frames.into_iter().chain([error]))
+    frames.into_iter().chain([error]).collect()
 }
 
 /// Returns for each packet whether nftables lets it pass.

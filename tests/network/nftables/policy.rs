@@ -27,7 +27,7 @@ impl Dice {
         (self.0 >> 24) as usize % bound
     }
 
-    fn pick(&mut self, words: &[&'static str]) -> &'static str {
+    pub(super) fn pick(&mut self, words: &[&'static str]) -> &'static str {
         words[self.below(words.len())]
     }
 
@@ -41,7 +41,7 @@ impl Dice {
         format!("{}/{}", address(is_v6, first >> free << free), if is_v6 { 128 } else { 32 } - free)
     }
 
-    fn ports(&mut self) -> String {
+    pub(super) fn ports(&mut self) -> String {
         let first = 1 + self.below(32);
         format!("{first}-{}", first + 1 + self.below(6))
     }

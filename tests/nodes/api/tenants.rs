@@ -78,7 +78,8 @@ fn a_token_of_a_tenant_opens_only_the_routes_of_that_tenant() {
             let is_explain = path.ends_with("{tenant}/explain");
             let query = if is_explain { "?protocol=udp&source=10.0.0.5:4000" } else { "" };
             let line = |tenant: &str| {
-                let path = path.replace("{tenant}", tenant).replace(['{', '}'], "");
+                let path = path.replace("{tenant}", tenant).replace("{kind}", "rules");
+                let path = path.replace(['{', '}'], "");
                 format!("{} {path}{query}", method.to_uppercase())
             };
             let is_removal = line("t1") == "DELETE /v1/tenants/t1";
@@ -95,6 +96,7 @@ fn a_token_of_a_tenant_opens_only_the_routes_of_that_tenant() {
             let body = match path.rsplit('/').next().unwrap() {
                 "tokens" => json!({ "name": "a", "role": "reader", "lifetime_s": 60 }),
                 "logins" => json!({ "name": "a", "role": "reader" }),
+                "{name}" if path.contains("tokens") => json!({ "role": "reader", "lifetime_s": 9 }),
                 "timed" => json!({ "add": ["192.0.2.9"] }),
                 _ => json!({ "document": file(1) }),
             };

@@ -17,8 +17,8 @@ fn add_commands(command: &str, all: &mut Vec<String>) {
     if !usage.ends_with("<COMMAND>") {
         all.push(command.to_owned());
     }
-    let section = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    for line in section.take_while(|line| !line.is_empty()) {
+    let sections = help.split("ommands:\n").skip(1);
+    for line in sections.flat_map(|it| it.lines().take_while(|line| !line.is_empty())) {
         // The further lines of a description have a deeper indent.
         let name = line[2..].split(' ').next().unwrap();
         if !["", "help"].contains(&name) {

@@ -25,6 +25,11 @@ const EXEMPT: &[(&str, &str)] = &[
     ("bench", "starts clusters of its own"),
     ("sim", "simulates clusters of its own"),
     ("inspect", "reads a capture, without a cluster or with its own"),
+    ("init", "starts a cluster of its own"),
+    ("invite", "copies one node's file, whatever the cluster has"),
+    ("join", "starts a node with that copy"),
+    ("import", "reads files, without a cluster"),
+    ("take-over", "needs a silent cluster; tests/network/walk has one"),
     ("completion", "describes only the program"),
     ("manual", "describes only the program"),
 ];

@@ -35,6 +35,13 @@ function patch(shown, next) {
   children.slice(wanted.length).forEach((child) => child.remove());
 }
 
+// A page that does not update itself only looks whether its node is still there.
+async function watchServer() {
+  if (document.hidden || document.querySelector("main").dataset.refreshMs) return;
+  const asked = fetch("/login", { method: "HEAD", signal: AbortSignal.timeout(ANSWER_TIMEOUT_MS) });
+  document.getElementById("offline").hidden = await asked.then(() => true, () => false);
+}
+
 async function refresh() {
   const main = document.querySelector("main");
   let next = null;
@@ -77,6 +84,14 @@ addEventListener("DOMContentLoaded", () => {
     pause.classList.toggle("paused", isPaused);
     schedule(0);
   };
+  setInterval(watchServer, ANSWER_TIMEOUT_MS);
   document.addEventListener("visibilitychange", () => schedule(0));
   schedule();
+});
+
+// Takes the session along to another node.
+addEventListener("click", (event) => {
+  const link = event.target.closest("#offline a");
+  const code = performance.getEntriesByType("navigation")[0]?.serverTiming?.find((it) => it.name === "go");
+  if (link && code) link.search = new URLSearchParams({ code: code.description });
 });

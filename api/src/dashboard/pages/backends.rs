@@ -10,7 +10,7 @@ use nearstate_control::{BackendHealth, BackendStatus, BackendsReport, ServiceSta
 
 const PAGE: Page = Page {
     section: "/backends",
-    title: "Backends",
+    title: "Services",
     lead: "The health and the open connections of the load balancer's backends.",
     is_live: true,
 };
@@ -26,11 +26,15 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
             (viewer.scope.command("nearstate backends"))
         }
     });
-    viewer.respond(PAGE, content)
+    viewer.respond_below(
+        PAGE,
+        super::items::views(&viewer.scope, PAGE.section, PAGE.section),
+        content,
+    )
 }
 
 fn service(report: &BackendsReport, service: &ServiceStatus, now_ms: u64) -> Markup {
-    let name = format!("{} {}", service.protocol, service.full_address);
+    let name = service.label();
     let rows = html! {
         @for backend in &service.backends {
             tr {

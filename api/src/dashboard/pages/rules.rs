@@ -36,6 +36,7 @@ pub(in crate::dashboard) async fn show(viewer: Viewer) -> Response {
         Err(problem) => return viewer.respond(PAGE, Err(problem)),
     };
     let form = html! {
+        (super::items::views(&viewer.scope, PATH, PATH))
         form.card action=(viewer.scope.path(PATH)) role="search" { .row {
             input.mono.grow type="search" name="filter" value=(choice.filter) aria-label="Filter"
                 placeholder="words of a rule" autocapitalize="off";

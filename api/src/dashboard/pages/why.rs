@@ -114,7 +114,7 @@ fn form(packet: &Packet, scope: &Scope) -> Markup {
                 span { "Protocol" }
                 input.mono name="protocol" value=(protocol) size="7" required autocapitalize="off";
             }
-            (end("Source", "source", &packet.source, "10.0.0.5:40000"))
+            (end("Source, with or without its port", "source", &packet.source, "10.0.0.5"))
             (end("Destination", "destination", &packet.destination, "192.0.2.1:443"))
             label.field {
                 span { "Arrives from" }

@@ -2,15 +2,17 @@
 
 use super::Named;
 use crate::access::{
-    Administrator, Issued, LoginRequest, OrTenant, Role, Visit, credentials_of, issuing_login,
+    AccessError, Administrator, Credential, Issued, LoginRequest, OrTenant, Role, Visit,
+    credentials_of, issuing_login,
 };
 use crate::problem::Problem;
 use crate::state::Api;
 use crate::v1::input::{Object, Path};
-use crate::v1::tokens::{NewToken, TokenList};
+use crate::v1::tokens::{NewToken, TokenList, TokenTerms, find};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::response::Response;
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
@@ -19,7 +21,7 @@ use utoipa_axum::routes;
 pub(super) fn routes() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
         .routes(routes!(list_tenant_tokens, create_tenant_token))
-        .routes(routes!(revoke_tenant_token))
+        .routes(routes!(get_tenant_token, put_tenant_token, revoke_tenant_token))
         .routes(routes!(create_tenant_login))
 }
 
@@ -61,6 +63,42 @@ struct NamedToken {
     /// The name of the token, without the tenant and the slash.
     #[param(example = "monitoring")]
     name: String,
+}
+
+/// Shows a token of a tenant without its secret.
+#[utoipa::path(
+    get, path = "/v1/tenants/{tenant}/tokens/{name}", security(("token" = ["administrator"])),
+    params(NamedToken), responses((status = OK, body = Credential))
+)]
+async fn get_tenant_token(
+    State(api): State<Api>,
+    caller: OrTenant<Administrator>,
+    Path(NamedToken { tenant, name }): Path<NamedToken>,
+) -> Result<Json<Credential>, Problem> {
+    caller.visit(&api, &tenant).await?;
+    find(&api, &format!("{tenant}/{name}"))
+        .await?
+        .map(Json)
+        .ok_or_else(|| AccessError::Unknown(name).into())
+}
+
+/// Creates a token of a tenant, or replaces one with another role or lifetime.
+///
+/// Only the status 201 comes with a secret. With 200 the token stays as it is.
+#[utoipa::path(
+    put, path = "/v1/tenants/{tenant}/tokens/{name}", security(("token" = ["administrator"])),
+    params(NamedToken), request_body = TokenTerms,
+    responses((status = CREATED, body = Issued), (status = OK, body = Credential))
+)]
+async fn put_tenant_token(
+    State(api): State<Api>,
+    caller: OrTenant<Administrator>,
+    Path(NamedToken { tenant, name }): Path<NamedToken>,
+    headers: axum::http::HeaderMap,
+    Object(terms): Object<TokenTerms>,
+) -> Result<Response, Problem> {
+    let caller = caller.visit(&api, &tenant).await?.caller;
+    terms.ensure(&api, &caller, Some(tenant), name, &headers).await
 }
 
 /// Ends a token, a login link or a session of a tenant.

@@ -183,6 +183,7 @@ fn settings(plan: &ClusterPlan) -> NodeConfig {
             ..RemoteConfig::default()
         },
         end_with_stdin: true,
+        silent: false,
         steer_seed: plan.steer_seed,
         timing: timing(plan.slower.into()),
         chain: plan.chain.clone(),

@@ -68,6 +68,7 @@ const CHANGES: &[Change] = &[
     }),
     ("a port forward", |chain| {
         let forward = StaticConfig {
+            name: None,
             further_ports: 0,
             external: StaticEnd { address: IpAddr::from([203, 0, 113, 17]), port: Some(443) },
             inside: StaticEnd { address: IpAddr::from([10, 1, 0, 2]), port: Some(443) },

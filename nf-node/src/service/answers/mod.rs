@@ -81,6 +81,7 @@ impl Answers {
         let profile = Profile {
             name: config.name.clone(),
             domain: config.domain.clone().filter(|domain| !domain.is_empty()),
+            starts_silent: config.silent,
             nonce: identity.life.nonce,
             started: boot_now(),
             replaces: identity.replaces().to_vec(),

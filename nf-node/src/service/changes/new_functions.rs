@@ -55,6 +55,7 @@ pub(crate) fn needs_level_3(config: &ChainConfig, chain: &Chain) -> Option<&'sta
             "a weight, backup, probe or end of an uplink",
             config.uplinks.iter().any(|it| it.needs_level_3()),
         ),
+        ("`name` of a forward, service or backend", config.has_item_names()),
         ("`log_flows`", config.logs_flows()),
         ("a set of domains", config.sets.iter().any(|set| set.domains)),
         ("[chain.dns]", config.dns.is_some()),

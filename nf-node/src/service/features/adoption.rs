@@ -14,10 +14,10 @@ use crate::service::state::node_state::NodeState;
 use core::net::SocketAddr;
 use futures::future::try_join_all;
 use nearstate_placement::FlowTuple;
-use nearstate_store::{Condition, Endpoint, Key, Outcome, Transaction, Version, Write};
+use nearstate_store::{Condition, Endpoint, Entry, Key, Outcome, Transaction, Write};
 
 #[derive(Default)]
-pub(super) struct Adoption(StoreClient);
+pub(super) struct Adoption(pub(super) StoreClient);
 
 impl Feature for Adoption {
     fn questions(&self) -> &'static [&'static str] {
@@ -46,10 +46,17 @@ impl Adoption {
         let OpenConnection { protocol, inside, external, remote } = connection;
         let end = |it: SocketAddr| Endpoint::new(it.ip(), it.port());
         let flow = FlowTuple { protocol, source: end(inside), destination: end(remote) };
-        let steps = match chain.chain().adoption(chain.steering(), &flow, end(external)) {
-            Ok(steps) => steps,
-            Err(error) => return Ok(Err(error.to_string())),
-        };
+        match chain.chain().adoption(chain.steering(), &flow, end(external)) {
+            Ok(steps) => self.take_all(node, &steps).await,
+            Err(error) => Ok(Err(error.to_string())),
+        }
+    }
+
+    pub(super) async fn take_all(
+        &self,
+        node: &NodeState,
+        steps: &[Transaction],
+    ) -> Result<Adopted, Refusal> {
         for (done, step) in steps.iter().enumerate() {
             if let Err(why) = self.take(node, step).await? {
                 // The port would stay in use for hours.
@@ -78,11 +85,11 @@ impl Adoption {
         Ok(is_held.then_some(()).ok_or_else(conflict))
     }
 
-    async fn undo(&self, node: &NodeState, step: &Transaction) -> Result<(), Refusal> {
-        for Found { key, version, is_written } in entries_of(node, step).await? {
+    pub(super) async fn undo(&self, node: &NodeState, step: &Transaction) -> Result<(), Refusal> {
+        for Found { key, entry, is_written } in entries_of(node, step).await? {
             if is_written {
                 let mut removal = Transaction { slot: step.slot, ..Transaction::default() };
-                removal.conditions.push(Condition::Version(key, version));
+                removal.conditions.push(Condition::Version(key, entry.version));
                 removal.writes.push(Write::Delete(key));
                 self.0.commit(node, removal).await?;
             }
@@ -92,23 +99,22 @@ impl Adoption {
 }
 
 /// An entry under a key that a step writes.
-struct Found {
-    key: Key,
-    version: Version,
+pub(super) struct Found {
+    pub(super) key: Key,
+    pub(super) entry: Entry,
     /// Whether it is that of the step.
     is_written: bool,
 }
 
-async fn entries_of(node: &NodeState, step: &Transaction) -> Result<Vec<Found>, Refusal> {
+pub(super) async fn entries_of(
+    node: &NodeState,
+    step: &Transaction,
+) -> Result<Vec<Found>, Refusal> {
     let mut found = Vec::new();
     for write in &step.writes {
         let Write::Put { key, value, .. } = *write else { continue };
         let entry = read(node, step.slot, &key).await?;
-        found.extend(entry.map(|it| Found {
-            key,
-            version: it.version,
-            is_written: is_written(&value, &it),
-        }));
+        found.extend(entry.map(|it| Found { key, entry: it, is_written: is_written(&value, &it) }));
     }
     Ok(found)
 }

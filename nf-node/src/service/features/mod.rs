@@ -16,6 +16,7 @@ mod nat_records;
 pub(crate) mod routing;
 mod sockets;
 mod store_client;
+mod take_over;
 
 use crate::config::node::NodeConfig;
 use crate::service::state::feature::Feature;
@@ -43,6 +44,7 @@ pub(crate) fn all(config: &NodeConfig) -> Vec<Box<dyn Feature>> {
         Box::new(kernel_path::KernelPath),
         Box::new(nat::Nat),
         Box::new(adoption::Adoption::default()),
+        Box::new(take_over::TakeOver::default()),
         Box::new(nat_records::NatRecords::new(config)),
     ]
 }

@@ -146,17 +146,27 @@ impl Watch<'_> {
     pub(crate) async fn keep(&self, announcer: &Announcer) {
         let mut told = None;
         let mut lacks_chain = self.state.lacks_chain.subscribe();
+        let mut records = self.state.cluster.view.follow_records();
         loop {
             let ours = presence(self.state, self.other_cluster);
             let gives_way = ours.gives_way();
-            announcer.set_standby(gives_way || *lacks_chain.borrow_and_update());
+            let is_silent = self.state.is_silent();
+            announcer.set_standby(*lacks_chain.borrow_and_update() || gives_way || is_silent);
             let news = ours.rival.as_ref().map(|rival| (rival.lineage, gives_way));
             if news != told {
                 log_change(ours.rival.as_ref(), gives_way);
                 told = news;
             }
+            let turn = async {
+                while records.changed().await.is_ok() && self.state.is_silent() == is_silent {}
+            };
+            let searching = async {
+                tokio::time::sleep(SEARCH_INTERVAL).await;
+                self.search().await;
+            };
             tokio::select! {
-                () = tokio::time::sleep(SEARCH_INTERVAL) => self.search().await,
+                () = searching => {}
+                () = turn => {}
                 () = self.other_cluster.news.notified() => {}
                 _ = lacks_chain.changed() => {}
             }

@@ -86,7 +86,9 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Leaving => f.write_str("it leaves its cluster"),
-            Self::Cluster(Trouble::Standby) => f.write_str("another cluster has its addresses"),
+            Self::Cluster(Trouble::Standby) => {
+                f.write_str("another cluster or gateway has its addresses")
+            }
             Self::Cluster(Trouble::Stalled) => f.write_str("a packet thread is stalled"),
             Self::Cluster(Trouble::CutOff) => f.write_str("it does not reach most other nodes"),
             Self::Drained => f.write_str("it is drained, until `nearstate undrain`"),

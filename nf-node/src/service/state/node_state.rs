@@ -19,6 +19,7 @@ use crate::service::load::LoadState;
 use crate::service::load::readings::Reading;
 use crate::service::messages::detours::DetourReport;
 use crate::service::messages::live::PipeLoad;
+use crate::service::messages::nat::take_over::SILENCE_KEY;
 use crate::service::messages::node_steering::NodeSteering;
 use crate::service::messages::refusal::Refusal;
 use crate::service::messages::routing_state::sessions::SessionChoice;
@@ -62,6 +63,11 @@ pub(crate) struct NodeState {
 }
 
 impl NodeState {
+    /// Whether the node leaves its addresses to the gateway that the cluster is to replace.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.cluster.view.records().get(SILENCE_KEY).unwrap_or(self.profile.starts_silent)
+    }
+
     /// Tells both BGP speakers which sessions stay shut.
     pub(crate) fn apply_shut_sessions(&self) {
         let shut = SessionChoice::all_shut(&self.cluster.view.records());
@@ -157,6 +163,7 @@ pub(crate) struct Profile {
     pub(crate) name: String,
     /// The failure domain in the configuration.
     pub(crate) domain: Option<String>,
+    pub(crate) starts_silent: bool,
     /// Random number of this process.
     pub(crate) nonce: u64,
     /// When this process started.

@@ -1,7 +1,7 @@
 //! A service of the load balancer, and its backends.
 
 use super::written_service::WrittenService;
-use super::{BalancingMethod, ChainConfig, CheckConfig, CheckKind};
+use super::{BalancingMethod, ChainConfig, CheckConfig, CheckKind, ItemName};
 use crate::packet::proxy_header::ProxyVersion;
 use core::net::{IpAddr, SocketAddr};
 use core::ops::RangeInclusive;
@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "WrittenService", into = "WrittenService")]
 pub struct ServiceConfig {
+    /// Its name.
+    pub name: Option<ItemName>,
     /// The transport protocol.
     pub protocol: ServiceProtocol,
     /// The virtual endpoint, such as `203.0.113.80:443`. Of several ports it has the first.
@@ -53,6 +55,7 @@ impl ServiceConfig {
         backends: Vec<BackendConfig>,
     ) -> Self {
         Self {
+            name: None,
             protocol,
             address,
             ports: Vec::new(),
@@ -156,6 +159,9 @@ impl ServiceProtocol {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackendConfig {
+    /// Its name within the service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<ItemName>,
     /// The endpoint that the backend listens on.
     pub endpoint: SocketAddr,
     /// The backend's weight relative to the others. 0 drains it.
@@ -202,6 +208,7 @@ impl BackendConfig {
     #[must_use]
     pub const fn new(endpoint: SocketAddr, weight: u16) -> Self {
         Self {
+            name: None,
             endpoint,
             weight,
             backup: false,

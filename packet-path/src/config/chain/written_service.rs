@@ -2,8 +2,8 @@
 
 use super::service::{NamedBackend, is_default, weight};
 use super::{
-    BackendConfig, BalancingMethod, CheckConfig, ProxyVersion, ServiceConfig, ServiceProtocol,
-    branches,
+    BackendConfig, BalancingMethod, CheckConfig, ItemName, ProxyVersion, ServiceConfig,
+    ServiceProtocol, branches,
 };
 use crate::config::host_names::HostName;
 use crate::duration;
@@ -19,6 +19,8 @@ const RANGES_MAX: usize = 64;
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "struct ServiceConfig")]
 pub(super) struct WrittenService {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    name: Option<ItemName>,
     protocol: ServiceProtocol,
     address: Ports,
     backends: Vec<WrittenBackend>,
@@ -151,6 +153,8 @@ impl From<BackendEnd> for String {
 #[serde(deny_unknown_fields, expecting = "struct BackendConfig")]
 #[doc(hidden)]
 pub struct WrittenBackend {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<ItemName>,
     pub endpoint: BackendEnd,
     #[serde(default = "weight")]
     pub weight: u16,
@@ -182,8 +186,8 @@ impl ServiceConfig {
     #[doc(hidden)]
     pub fn written_backends(&self) -> Vec<WrittenBackend> {
         let written = |endpoint, it: &BackendConfig| {
-            let BackendConfig { weight, backup, check_port, max_connections, .. } = *it;
-            WrittenBackend { endpoint, weight, backup, check_port, max_connections }
+            let BackendConfig { name, weight, backup, check_port, max_connections, .. } = *it;
+            WrittenBackend { name, endpoint, weight, backup, check_port, max_connections }
         };
         let fixed = self.backends.iter().filter(|it| it.of_name.is_none());
         let mut all = Vec::from_iter(fixed.map(|it| written(self.written_end(it.endpoint), it)));
@@ -196,9 +200,11 @@ impl ServiceConfig {
     }
 
     fn add_written(&mut self, at: usize, written: WrittenBackend) {
-        let WrittenBackend { endpoint, weight, backup, check_port, max_connections } = written;
+        let WrittenBackend { name, endpoint, weight, backup, check_port, max_connections } =
+            written;
         let own_port = self.address.port();
         let with = |endpoint, of_name| BackendConfig {
+            name,
             endpoint,
             weight,
             backup,
@@ -231,6 +237,7 @@ impl TryFrom<WrittenService> for ServiceConfig {
             return Err(format!("the backend {end} has no port: give one to all, or to none"));
         }
         let mut service = Self {
+            name: written.name,
             ports: written.address.all,
             keeps_port: without.is_some(),
             method: written.method,
@@ -251,6 +258,7 @@ impl TryFrom<WrittenService> for ServiceConfig {
 impl From<ServiceConfig> for WrittenService {
     fn from(service: ServiceConfig) -> Self {
         Self {
+            name: service.name,
             protocol: service.protocol,
             backends: service.written_backends(),
             address: Ports { first: service.address, all: service.ports },

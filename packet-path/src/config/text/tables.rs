@@ -36,6 +36,7 @@ pub const NODE_TABLES: &[Table] = &[
             "api",
             "nat-records",
             "end-with-stdin",
+            "silent",
             "steer-seed",
             "timing",
             "chain",
@@ -182,7 +183,7 @@ pub const CHAIN_TABLES: &[Table] = &[
     ("chain.dns", &["servers", "interval_s", "hold_s"]),
     ("chain.zone", &["name", "side", "networks", "nat"]),
     ("chain.uplink", &["attachment", "addresses", "weight", "backup", "probes", "end_after_s"]),
-    ("chain.nat.static", &["external", "inside", "protocol"]),
+    ("chain.nat.static", &["name", "external", "inside", "protocol"]),
     (
         "chain.nat64",
         &[
@@ -196,7 +197,7 @@ pub const CHAIN_TABLES: &[Table] = &[
             "static",
         ],
     ),
-    ("chain.nat64.static", &["external", "inside", "protocol"]),
+    ("chain.nat64.static", &["name", "external", "inside", "protocol"]),
     (
         "chain.firewall",
         &[
@@ -234,6 +235,7 @@ pub const CHAIN_TABLES: &[Table] = &[
     (
         "chain.load_balancer.service",
         &[
+            "name",
             "protocol",
             "address",
             "backends",
@@ -271,7 +273,7 @@ pub const CHAIN_TABLES: &[Table] = &[
     ),
     (
         "chain.load_balancer.service.backends",
-        &["endpoint", "weight", "backup", "check_port", "max_connections"],
+        &["name", "endpoint", "weight", "backup", "check_port", "max_connections"],
     ),
     (
         "chain.timeouts",

@@ -163,6 +163,19 @@ impl Firewall {
         Verdict::Forward
     }
 
+    /// Turns the firewall's write for a first packet into that of the open flow.
+    pub(crate) fn established(&self, write: &Write) -> Option<Write> {
+        let Write::Put { key, value, .. } = *write else { return None };
+        let is_own = state_key::KeyKind::of(&key) == Some(state_key::KeyKind::Firewall);
+        let flow = Flow::decode(&value).filter(|_| is_own)?;
+        let open = Flow { state: FlowState::Tcp(TcpState::Established), ..flow };
+        Some(if flow.state == FlowState::Open {
+            *write
+        } else {
+            rewrite(key, open.encode(), &self.timeouts)
+        })
+    }
+
     /// Requests that a connection counts as reset.
     #[cold]
     fn write_reset(

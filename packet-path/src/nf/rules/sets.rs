@@ -13,7 +13,7 @@ pub(crate) const ELEMENTS_MAX: usize = 1_000_000;
 /// Most bytes of an element. A range of IPv6 addresses has 91 at most.
 const ELEMENT_BYTES_MAX: usize = 96;
 /// Most bytes of the name of a set or a rule.
-const NAME_BYTES_MAX: usize = 64;
+pub(crate) const NAME_BYTES_MAX: usize = 64;
 
 /// A set with its elements.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ impl Sets {
 }
 
 /// Checks the name of a set or a rule.
-pub(super) fn check_name(name: &str) -> Result<(), String> {
+pub(crate) fn check_name(name: &str) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
         return Ok(());

@@ -15,7 +15,7 @@
 
 use super::Interface;
 use crate::packet::headers::ethernet::MacAddress;
-use crate::port::netlink::{self, ask_on, message};
+use crate::port::netlink::{self, ask_on, attribute, message, nested};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink::NETFILTER, socket_with};
 use std::io;
 
@@ -112,21 +112,10 @@ fn batch_mark(kind: i32) -> Vec<u8> {
     message(kind as u16, 0, &[0, 0, 0, libc::NFNL_SUBSYS_NFTABLES as u8])
 }
 
-fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
-    let length = 4 + value.len() as u16;
-    let mut bytes = [&length.to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
-    bytes.resize(length.next_multiple_of(4).into(), 0);
-    bytes
-}
-
 fn number(kind: u16, value: i32) -> Vec<u8> {
     attribute(kind, &value.to_be_bytes())
 }
 
 fn text(kind: u16, value: &str) -> Vec<u8> {
     attribute(kind, &[value.as_bytes(), b"\0"].concat())
-}
-
-fn nested(kind: u16, parts: &[Vec<u8>]) -> Vec<u8> {
-    attribute(kind | libc::NLA_F_NESTED as u16, &parts.concat())
 }

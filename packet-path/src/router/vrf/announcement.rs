@@ -109,7 +109,7 @@ impl Vrf {
         pool: &mut FramePool,
     ) {
         let Some(mut frame) = self.take_frame(on, pool) else { return };
-        write(&mut frame, mac, address);
+        write_announcement(&mut frame, mac, address);
         self.output.push_back(Output::Send(frame, Time(u64::MAX)));
     }
 
@@ -128,7 +128,7 @@ impl Vrf {
 }
 
 /// Writes the announcement of one address.
-fn write(frame: &mut Frame, mac: MacAddress, address: &Address) {
+pub fn write_announcement(frame: &mut Frame, mac: MacAddress, address: &Address) {
     if let Some(own) = address.ipv4() {
         messages::write_arp_request(frame, mac, (own, mac), own, None);
     } else {

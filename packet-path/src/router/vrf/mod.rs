@@ -39,6 +39,7 @@ use crate::packet::headers::multicast_listener::ReportReason;
 use crate::port::LinkStatus;
 use crate::verdict::DropReason;
 use advertising::Advertising;
+pub use announcement::write_announcement;
 use changes::LearnedChanges;
 use gateways::Gateways;
 use groups::Groups;

@@ -153,6 +153,11 @@ impl Vrf {
         self.name_choice(to, self.best_anywhere(to)?)
     }
 
+    /// Returns the side on which an address lies.
+    pub(crate) fn side_of(&self, host: &Address) -> Option<Side> {
+        self.interface(self.best_anywhere(host)?.hop.attachment).side
+    }
+
     /// Returns the route of an IP packet that leaves the chain.
     pub(crate) fn route_of(&self, frame: &Frame) -> Option<NamedRoute> {
         let to = destination(frame);

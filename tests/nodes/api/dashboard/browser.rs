@@ -33,6 +33,16 @@ const UNNAMED_FIELDS: &str = "[...document.querySelectorAll('input, select, text
     .map((it) => it.name)";
 const REQUESTS: &str =
     "performance.getEntriesByType('resource').filter((it) => it.initiatorType == 'fetch').length";
+/// The page of each form, the name of a new item, and its fields.
+const FORMS: [[&str; 3]; 7] = [
+    ["/tenants", "t3", "name=t3;vlan=99;gateway=10.0.0.1/24;address=100.66.0.1"],
+    ["/items/sets", "office", "name=office;elements=192.0.2.0/28"],
+    ["/items/rules", "mail", "name=mail;rule=deny out tcp port 25"],
+    ["/items/forwards", "web", "name=web;external=100.66.0.2:443;inside=10.0.0.5;from=@office"],
+    ["/items/services", "shop", "name=shop;address=100.66.0.3:80;backends=a=10.0.0.11:80"],
+    ["/items/backends", "b@shop", "name=b;service=shop;endpoint=10.0.0.12:80"],
+    ["/items/pools", "out", "name=out;addresses=100.66.0.4;match=out tcp port 587"],
+];
 const GROUND: &str = "getComputedStyle(document.body).backgroundColor";
 
 #[test]
@@ -97,6 +107,52 @@ fn the_pages_of_a_tenant_work_in_a_browser() {
     tab.choose("t2");
     tab.sees("203.0.113.2");
     assert_eq!(tab.errors, [""; 0]);
+}
+
+#[test]
+#[ignore = "long: .ci/long browser"]
+fn each_form_adds_and_removes_its_item() {
+    if !nearstate_test_needs::programs(&["chromium"]) {
+        return;
+    }
+    let site = Site::start();
+    let tab = &mut Chromium::start();
+    let [url, own] = link(&site, "--role administrator");
+    tab.open(&own);
+    tab.choose("Open the dashboard");
+    tab.choose("Tokens");
+    fill(tab, "name=ci", "Create");
+    tab.sees("Copy it now");
+    let secret = tab.value("document.querySelector('#secret').innerText");
+    for [path, name, fields] in FORMS {
+        tab.open(&format!("{url}{path}"));
+        fill(tab, fields, "Review");
+        tab.choose("Apply");
+        tab.wait_for("!document.querySelector('[name=reviewed]')");
+        assert_eq!(site.admin.get(&format!("/v1{path}/{name}"))["name"], name);
+    }
+    pages_fit_each_screen_and_theme(tab, &url, &FORMS.map(|[path, ..]| path));
+    for [path, name, _] in FORMS[1..].iter().rev() {
+        tab.open(&format!("{url}{path}"));
+        [name, "Remove…", "Apply"].into_iter().for_each(|it| tab.choose(it));
+        tab.wait_for("!document.querySelector('[name=reviewed]')");
+        assert_eq!(site.admin.call(&format!("GET /v1{path}/{name}")).status, 404);
+    }
+    tab.choose("Tenants");
+    fill(tab, "removed=t3", "Remove");
+    tab.sees("2 in all");
+    tab.choose("Log out");
+    fill(tab, &format!("token={}", secret.as_str().unwrap()), "Log in");
+    tab.sees("Log out");
+}
+
+/// Types `FIELD=TEXT;…` into a form, and uses its button.
+fn fill(tab: &mut Chromium, fields: &str, button: &str) {
+    for (field, text) in fields.split(';').map(|it| it.split_once('=').unwrap()) {
+        tab.tab_to(field);
+        tab.type_text(text);
+    }
+    tab.choose(button);
 }
 
 fn replace_in_editor(tab: &mut Chromium, old: &str, new: &str) {

@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader, Lines, Read};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 /// The address of each page that needs no input.
-pub(super) const PAGES: [&str; 20] = [
+pub(super) const PAGES: [&str; 22] = [
     "/",
     "/map",
     "/flows",
@@ -24,6 +24,8 @@ pub(super) const PAGES: [&str; 20] = [
     "/routing",
     "/edge",
     "/rules",
+    "/items/rules",
+    "/items/services",
     "/capacity",
     "/tenants",
     "/timeline",

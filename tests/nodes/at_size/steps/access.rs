@@ -35,6 +35,8 @@ pub(super) fn tokens(site: &mut Site) {
     for report in [site.json("token list"), site.get("/v1/tokens")] {
         assert_same(column(list(&report["tokens"]), "/name"), texts(["admin", "t1/ci"]));
     }
+    assert_eq!(site.get("/v1/tokens/admin")["role"], "administrator");
+    assert_eq!(site.get(&of_large("/tokens/ci"))["name"], "t1/ci");
     site.run("token revoke t1/ci");
     // The node of this API follows the system shard, so it learns of that a moment later.
     eventually(|| (tenant.call(&own).status == 401).then_some(()).ok_or("the token is valid"));

@@ -8,6 +8,7 @@ mod feeds;
 mod flows;
 mod functions;
 mod load;
+mod named;
 mod nat;
 mod placement;
 mod routing;
@@ -112,6 +113,9 @@ pub(super) const CHECKS: &[Step] = steps![
     backup::restore,
     // These leave flows that other steps would count.
     domains::add,
+    named::items,
+    named::of_tenant,
+    named::doctor,
     cluster::logs,
     domains::after_kill,
 ];

@@ -16,8 +16,8 @@ use nearstate_control::{
 use nearstate_text::grouped;
 use serde::Deserialize;
 
-const PATH: &str = "/tenants";
-const PAGE: Page = Page {
+pub(super) const PATH: &str = "/tenants";
+pub(super) const PAGE: Page = Page {
     section: PATH,
     title: "Tenants",
     lead: "Each tenant has its own networks, chain and quotas. Usage is that of this month in UTC.",
@@ -63,7 +63,10 @@ async fn content(viewer: &Viewer, choice: &Choice) -> Result<Markup, Problem> {
     let list = api.paced(caller, client.tenants(None)).await??;
     let all = Admitted { caller: caller.clone(), name: None, own: None };
     let sheet = api.usage(&all, &UsagePeriod::default(), UsageStep::Period).await?;
-    Ok(tenants(&list, &sheet, choice))
+    Ok(html! {
+        (tenants(&list, &sheet, choice))
+        @if viewer.may_change() { (super::forms::forms(&Default::default())) }
+    })
 }
 
 fn tenants(list: &TenantList, sheet: &UsageSheet, choice: &Choice) -> Markup {
@@ -87,7 +90,7 @@ fn tenants(list: &TenantList, sheet: &UsageSheet, choice: &Choice) -> Markup {
             }
             (missing(&list.no_answer, &[]))
             @if list.tenants.is_empty() {
-                p.empty { (prose("There are no tenants. `nearstate tenant apply` adds one.")) }
+                p.empty { (prose("There are no tenants. `nearstate tenant add` adds one.")) }
             } @else if shown.is_empty() {
                 p.empty { "No tenant matches." }
             } @else {

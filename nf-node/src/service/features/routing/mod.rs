@@ -46,6 +46,8 @@ impl Feature for Routing {
         let topology = node.served().default.chain.topology();
         counts
             .add("uplinks_down", topology.uplinks.iter().filter(|it| it.is_down()).count() as u64);
+        let down = topology.uplinks.iter().filter(|it| it.is_down());
+        counts.0.extend(down.map(|it| (format!("uplink_down:{}", it.attachment), 1)));
         let Some(routing) = node.routing() else { return };
         counts.add("attachments_misplaced", misfits(&routing.layout(), &topology).len() as u64);
         counts.add("ports_blocked", routing.layout().board.election.is_yielding().into());

@@ -3,3 +3,4 @@
 pub mod adoption;
 pub(crate) mod drained_ports;
 pub(crate) mod mapping_filter;
+pub mod take_over;

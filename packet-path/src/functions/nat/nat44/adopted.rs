@@ -14,6 +14,7 @@ use crate::chain::Chain;
 use crate::extension::{Call, Definition, Halt, PacketFunction, Phase, SettingsError, Setup};
 use crate::functions::nat::mapping::{Ends, is_apart, set_apart};
 use crate::functions::nat::mapping_life::Life;
+use crate::nf::state_key::KeyKind;
 use crate::nf::{Changes, NetworkFunction, Packet};
 use crate::packet::headers::{tcp, udp};
 use crate::verdict::{DropReason, Verdict};
@@ -105,6 +106,25 @@ impl Chain {
         let mapping = Mapping { life, ..nat.mapping_to(external, &ends) };
         own.writes.push(put_apart(ends.out(), mapping, nat.idle_s(flow.protocol)));
         Ok(vec![other, own])
+    }
+
+    /// Whether the NAT chooses the source of a flow, and could choose this address.
+    pub(crate) fn may_map(&self, flow: &FlowTuple, external: Endpoint) -> bool {
+        self.nat().zip(external.ipv4()).is_some_and(|(nat, address)| {
+            nat.way_out(flow) == Way::Out
+                && nat.pools.as_ref().is_none_or(|it| it.of(flow).holds(address))
+        })
+    }
+
+    /// Returns the adoption that has written an entry of the NAT.
+    #[doc(hidden)]
+    pub fn adoption_of(&self, steering: &Steering, key: &Key, value: &Value) -> Vec<Changes> {
+        let (own, destination) = key.ends();
+        let other = Mapping::decode(value).to;
+        let is_out = KeyKind::of(key) == Some(KeyKind::NatOut);
+        let [source, external] = if is_out { [own, other] } else { [other, own] };
+        let flow = FlowTuple { protocol: key.protocol(), source, destination };
+        self.adoption(steering, &flow, external).unwrap_or_default()
     }
 }
 

@@ -1,0 +1,223 @@
+//! Turns the health checks of HAProxy into the check of a service.
+
+use super::haproxy_servers::{ServerOptions, milliseconds};
+use super::service::Keys;
+use crate::report::Report;
+use crate::source::Line;
+use crate::toml_text::list;
+
+/// The lines that describe a probe. Only the last `option` counts.
+#[derive(Default)]
+pub(super) struct Probe<'a> {
+    option: Option<&'a Line>,
+    steps: Vec<&'a Line>,
+    timeout_ms: Option<u64>,
+}
+
+#[derive(Default)]
+struct Request {
+    keys: Keys,
+    is_http: bool,
+    has_tls: bool,
+    has_connected: bool,
+    headers: Vec<String>,
+    send: Vec<u8>,
+    expected: Vec<Vec<u8>>,
+}
+
+impl<'a> Probe<'a> {
+    /// Returns whether the line belongs to a check.
+    pub(super) fn note(&mut self, line: &'a Line) -> bool {
+        match line.words()[..] {
+            ["timeout", "check", time] => self.timeout_ms = milliseconds(time),
+            ["option", name, ..] if name.ends_with("chk") || name.ends_with("-check") => {
+                self.option = Some(line)
+            }
+            ["http-check" | "tcp-check" | "external-check", ..] => self.steps.push(line),
+            _ => return false,
+        }
+        true
+    }
+
+    /// Returns `None` if a backend could pass that HAProxy would count as down.
+    pub(super) fn check(&self, server: &ServerOptions<'_>, report: &mut Report) -> Option<Keys> {
+        let mut request = Request { has_tls: server.has("check-ssl"), ..Request::default() };
+        request.keys.text("kind", "tcp");
+        let kind = self
+            .option
+            .map_or("", |it| if it.words[1] == "httpchk" { "http-check" } else { &it.words[1] });
+        for line in self.option.iter().chain(self.steps.iter().filter(|it| it.words[0] == kind)) {
+            match request.read(&line.words()) {
+                Some("") => {}
+                Some(difference) => report.differs(&line.place, difference),
+                None => {
+                    report.refuse(
+                        &line.place,
+                        "a probe sends one text, and expects one text or a status",
+                    );
+                    return None;
+                }
+            }
+        }
+        let mut keys = request.keys();
+        let interval_ms = server.number("inter").unwrap_or(2000).clamp(100, 3_600_000);
+        keys.set("interval_ms", interval_ms);
+        keys.set("timeout_ms", self.timeout_ms.unwrap_or(interval_ms).clamp(10, 60_000));
+        for key in ["rise", "fall"] {
+            server.number(key).inspect(|it| keys.set(key, it));
+        }
+        server
+            .get("check-sni")
+            .filter(|_| server.has("check-ssl"))
+            .inspect(|it| keys.text("host", it));
+        server
+            .has("check-send-proxy")
+            .then(|| keys.set("proxy_protocol", server.proxy_version().unwrap_or(1)));
+        keys.set("keeps_connections", !server.has("on-marked-down"));
+        keys.set("starts_down", true);
+        keys.text("when_all_down", "reject");
+        Some(keys)
+    }
+}
+
+/// Returns the bytes of a word. `\xff` has given one character.
+fn bytes(text: &str) -> Vec<u8> {
+    let single: Option<Vec<u8>> = text.chars().map(|it| it.try_into().ok()).collect();
+    single.unwrap_or_else(|| text.into())
+}
+
+fn from_hex(digits: &str) -> Option<Vec<u8>> {
+    (0..digits.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok())
+        .collect()
+}
+
+fn probe_text(bytes: &[u8]) -> String {
+    let is_text = bytes.iter().all(|it| it.is_ascii_graphic() || it.is_ascii_whitespace());
+    match is_text && !bytes.to_ascii_lowercase().starts_with(b"hex:") {
+        true => String::from_utf8_lossy(bytes).into_owned(),
+        false => bytes.iter().fold("hex:".to_owned(), |all, it| all + &format!(" {it:02x}")),
+    }
+}
+
+impl Request {
+    /// Takes a line. Returns how the probe differs, or an empty text.
+    fn read(&mut self, words: &[&str]) -> Option<&'static str> {
+        let words = &words[..words.iter().position(|it| *it == "comment").unwrap_or(words.len())];
+        match *words {
+            [_] | ["option", "tcp-check"] => {}
+            ["option", "httpchk", ref rest @ ..] => self.http(rest)?,
+            ["option", "ssl-hello-chk"] => self.has_tls = true,
+            ["option", "redis-check"] => self.dialogue(b"PING\r\n", b"+PONG"),
+            ["option", "pgsql-check", "user", user] => {
+                let body = [b"\0\x03\0\0user\0", user.as_bytes(), b"\0\0"].concat();
+                self.dialogue(
+                    &[&(body.len() as u32 + 4).to_be_bytes()[..], &body].concat(),
+                    b"R\0\0\0",
+                );
+            }
+            ["option", "smtpchk", ..] => {
+                self.dialogue(b"", b"220");
+                return Some("the probe only waits for the greeting");
+            }
+            [_, "connect", ref rest @ ..] if !std::mem::replace(&mut self.has_connected, true) => {
+                self.connect(rest)?
+            }
+            ["http-check", "send", ref rest @ ..] if !self.keys.has("status") => {
+                self.http_send(rest)?
+            }
+            ["http-check", "expect", "status", codes] => self.keys.text("status", codes),
+            ["http-check", "expect", "string", text] if self.expected.is_empty() => {
+                self.dialogue(b"", &bytes(text));
+                return Some("the answer also needs a status that passes");
+            }
+            ["tcp-check", "send", text] => self.send.extend(bytes(text)),
+            ["tcp-check", "send-binary", digits] => self.send.extend(from_hex(digits)?),
+            ["tcp-check", "expect", "string", text] => return self.expect(bytes(text)),
+            ["tcp-check", "expect", "binary", digits] => return self.expect(from_hex(digits)?),
+            _ => return None,
+        }
+        Some("")
+    }
+
+    fn dialogue(&mut self, send: &[u8], expected: &[u8]) {
+        self.send.extend(send);
+        self.expected.push(expected.into());
+    }
+
+    /// Of several answers, a probe can skip only those by which Redis acknowledges a command.
+    fn expect(&mut self, text: Vec<u8>) -> Option<&'static str> {
+        self.expected.push(text);
+        if self.expected.len() == 1 {
+            return Some("");
+        }
+        self.expected.remove(self.expected.iter().position(|it| it == b"+OK" || it == b"+PONG")?);
+        Some("the probe sends all commands at once, and does not wait for +OK and +PONG")
+    }
+
+    fn http(&mut self, words: &[&str]) -> Option<()> {
+        let [method, path, version] = match *words {
+            [] => ["OPTIONS", "/", ""],
+            [path] => ["OPTIONS", path, ""],
+            [method, path] => [method, path, ""],
+            [method, path, version] => [method, path, version],
+            [method, path, version, host] => {
+                self.headers.push(format!("Host: {host}"));
+                [method, path, version.split('\r').next()?]
+            }
+            _ => return None,
+        };
+        self.is_http = true;
+        self.keys.text("method", method.to_uppercase());
+        self.keys.text("path", Some(path).filter(|it| it.starts_with('/'))?);
+        self.headers.extend(version.lines().skip(1).filter(|it| !it.is_empty()).map(str::to_owned));
+        Some(())
+    }
+
+    fn connect(&mut self, mut words: &[&str]) -> Option<()> {
+        while let Some(word) = words.split_off_first() {
+            match *word {
+                "ssl" => self.has_tls = true,
+                "default" | "linger" => {}
+                "send-proxy" => self.keys.set("proxy_protocol", 1),
+                "port" => self.keys.set("port", words.split_off_first()?.parse::<u16>().ok()?),
+                "sni" => self.keys.text("host", words.split_off_first()?),
+                _ => return None,
+            }
+        }
+        Some(())
+    }
+
+    fn http_send(&mut self, mut words: &[&str]) -> Option<()> {
+        while let Some(word) = words.split_off_first() {
+            let value = words.split_off_first()?;
+            match *word {
+                "meth" => self.keys.text("method", value.to_uppercase()),
+                "uri" => self.keys.text("path", value),
+                "ver" => {}
+                "body" => self.send = bytes(value),
+                "hdr" => self.headers.push(format!("{value}: {}", words.split_off_first()?)),
+                _ => return None,
+            }
+        }
+        Some(())
+    }
+
+    fn keys(self) -> Keys {
+        let mut keys = self.keys;
+        keys.text(
+            "kind",
+            [["tcp", "tls"], ["http", "https"]][usize::from(self.is_http)]
+                [usize::from(self.has_tls)],
+        );
+        if !self.headers.is_empty() {
+            keys.set("headers", list(&self.headers));
+        }
+        if !self.send.is_empty() {
+            keys.text("send", probe_text(&self.send));
+        }
+        self.expected.iter().for_each(|it| keys.text("expect", probe_text(it)));
+        keys
+    }
+}
