@@ -30,11 +30,10 @@ pub use access::{
 pub use dashboard::{DemoFigures, DemoLink};
 pub use line_diff::unified_diff;
 pub use nearstate_nf_node::config::api::{ApiConfig, ApiTls};
-#[doc(hidden)]
-pub use server::joining;
+
 pub use server::{
     ApiServer, StartError, TlsError, authority_certificate, check_tls_files, is_api_thread,
-    server_url, server_url_of,
+    joining, server_url, server_url_of,
 };
 pub use settings::parts::{SetChange, SetEdit};
 pub use settings::{rollback_warning, yield_to_rollback};

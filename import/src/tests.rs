@@ -1,3 +1,5 @@
+//! Imports of small files. `tests/network/nftables/imported.rs` compares verdicts with Linux.
+
 use super::*;
 
 struct Files;
@@ -57,7 +59,7 @@ fn a_refused_statement_never_opens_a_flow() {
         ("tcp dport 22 meta mark 1 accept", ""),
         ("tcp dport 22 meta mark 1 drop", "tcp dport 22 drop"),
         ("tcp dport 22 limit rate over 5/second drop", "tcp dport 22 drop"),
-        ("tcp dport 22 meta mark 1 return", "tcp dport 22 drop"),
+        ("tcp dport 22 meta mark 1 return", "tcp dport 22 return"),
         ("tcp dport 22 tcp dport set 23", "tcp dport 22 drop"),
         ("tcp dport 22 ipsec in ip saddr 10.0.0.5 drop", "tcp dport 22 drop"),
         ("tcp dport 22 queue", "tcp dport 22 drop"),
@@ -74,7 +76,7 @@ fn a_refused_statement_never_opens_a_flow() {
 fn a_refused_translation_sends_no_inside_address_out() {
     let text = "table ip t { chain n { type nat hook postrouting priority 100\n\
         meta mark 1 oifname wan masquerade\n}\n}\n";
-    assert_eq!(rules(text)[0], "deny out any");
+    assert_eq!(rules(text)[2..], ["deny out any", "allow in any"]);
 }
 
 #[test]

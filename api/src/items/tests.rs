@@ -1,3 +1,5 @@
+//! Edits of each kind of item, in each layout of a document.
+
 use super::*;
 use ItemKind::*;
 use nearstate_nf_node::Chain;

@@ -242,7 +242,7 @@ impl Balancer<'_> {
             & self.read_directives(&back_lines, &mut pool, false, report);
         let service = pool.service(self, report);
         let listeners = self.listeners(front, report)?;
-        let (true, Some(service)) = (is_open, service) else {
+        let Some(service) = service.filter(|_| is_open) else {
             report.refuse(
                 &front.head.place,
                 "it is left out, so that no client gets what HAProxy denies",

@@ -89,7 +89,10 @@ impl Writer<'_> {
 
     /// Without zones, nodes would forward an IP version that has no inside network.
     fn deny_other_family(&mut self) {
-        let ([family], 2) = (&self.site.families[..], self.site.zones.len()) else { return };
+        let [family] = &self.site.families[..] else { return };
+        if self.site.zones.len() != 2 {
+            return;
+        }
         let [name, all] = if family.addresses == Ranges::ipv4() {
             ["IPv6", "::/0"]
         } else {
@@ -107,6 +110,16 @@ impl Writer<'_> {
         self.deny_other_family();
         policy.errors.iter().for_each(|it| self.add_rules(&it.list, &it.types));
         self.add_rules(&policy.rules, &[]);
+        // A decision for both directions gives two rules, and one of them may come too late.
+        let mut decided = Vec::new();
+        self.rules.retain(|rule| {
+            let words = Vec::from_iter(rule.text.split(' ').map(str::to_owned));
+            let can_match = !decided.contains(&words[1]);
+            if words[2] == "any" && words.get(3).is_none_or(|it| it == "name") {
+                decided.push(words[1].clone());
+            }
+            can_match
+        });
         if self.rules.len() > LISTED_MAX {
             let lines =
                 self.rules.iter().map(|it| format!("{}{}\n", comments("", &it.comments), it.text));

@@ -189,7 +189,9 @@ impl Site {
         let nodes = Vec::from_iter(self.nodes.values().map(|node| node.listen.as_str()));
         let mut command = Command::new("timeout");
         command.arg(self.size.timeout.as_secs().to_string()).args(wrapper).arg(PROGRAM);
-        command.args(words.split_whitespace()).current_dir(self.directory()).stdin(Stdio::null());
+        // `␣` is a space within an argument.
+        command.args(words.split_whitespace().map(|it| it.replace('␣', " ")));
+        command.current_dir(self.directory()).stdin(Stdio::null());
         command.env("NEARSTATE_NODE", nodes.join(",")).env("NEARSTATE_CLUSTER", CLUSTER);
         command.env("NEARSTATE_KEY_FILE", KEY_FILE);
         command

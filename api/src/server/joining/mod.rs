@@ -145,19 +145,7 @@ pub(super) async fn admit(
         records.under::<Invitation>(PREFIX).flat_map(|(_, it)| it.hosts).filter(|it| it.0 != host);
     let taken =
         Vec::from_iter(members.clone().map(|it| it.name.clone()).chain(invited.map(|it| it.1)));
-    if let Some(name) = name.as_ref().filter(|it| taken.contains(it)) {
-        return Err(Problem::new(
-            ProblemKind::Conflict,
-            format_args!("another node has the name {name}: choose another"),
-        ));
-    }
-    let numbered = (1..=taken.len() + 1).map(|it| format!("n{it}"));
-    let name = name
-        .into_iter()
-        .chain(earlier)
-        .chain(numbered)
-        .find(|it| !taken.contains(it))
-        .expect("one number is free");
+    let name = free_name(name, earlier, &taken)?;
     invitation.hosts.insert(host, name.clone());
     let change = RecordChange::new().expect(&key, records.revision_of(&key)).put(&key, &invitation);
     api.change_records(
@@ -174,4 +162,26 @@ pub(super) async fn admit(
         settings,
         members,
     }))
+}
+
+/// Returns the name that a host asks for, the one that it has got earlier, or a new one.
+fn free_name(
+    name: Option<String>,
+    earlier: Option<String>,
+    taken: &[String],
+) -> Result<String, Problem> {
+    if let Some(name) = name.as_ref().filter(|it| taken.contains(it)) {
+        return Err(Problem::new(
+            ProblemKind::Conflict,
+            format_args!("another node has the name {name}: choose another"),
+        ));
+    }
+    let numbered = (1..=taken.len() + 1).map(|it| format!("n{it}"));
+    let name = name
+        .into_iter()
+        .chain(earlier)
+        .chain(numbered)
+        .find(|it| !taken.contains(it))
+        .expect("one number is free");
+    Ok(name)
 }

@@ -12,7 +12,7 @@ const ITEMS: [[&str; 5]; 6] = [
     ["forward", "web", "external=198.19.8.1:9 inside=10.99.0.1", "inside", "10.99.0.2:9"],
     ["service", "shop", "address=198.19.7.1:80 backends=10.99.0.3:80", "protocol", "udp"],
     ["backend", "b@shop", "endpoint=10.99.0.4:80", "weight", "2"],
-    ["pool", "new", "addresses=198.19.6.1 match=out", "addresses", "198.19.6.2"],
+    ["pool", "new", "addresses=198.19.6.1 match=out␣tcp", "addresses", "198.19.6.2"],
 ];
 
 pub(super) fn items(site: &mut Site) {
