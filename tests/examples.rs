@@ -161,6 +161,7 @@ fn the_annotated_example_shows_the_defaults() {
     let balancer = balancer.join("\n").replace("[chain.load_balancer.", "[");
     let shown = toml::from_str(&balancer).unwrap_or_else(|error| panic!("{error}: {balancer}"));
     let services = &mut whole.chain.load_balancer.insert(shown).service;
+    assert!(services[0].name.take().is_some(), "a name is shown, but is no default");
     assert!(services[0].check.take().is_some(), "a check is shown, but is no default");
     let (_, commented) = text.split_once("# [chain.nat64]").unwrap();
     let commented = commented.split_once("\n\n").unwrap().0;

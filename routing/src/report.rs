@@ -151,12 +151,15 @@ pub struct RouteQuery {
     pub to: Option<IpAddr>,
     /// Only prefixes within this one.
     pub within: Option<IpNet>,
+    /// Only `within` itself. A search below it would pass all paths of a session that has ended.
+    #[doc(hidden)]
+    pub is_exact: bool,
 }
 
 impl RouteQuery {
     /// Returns a query for the first paths of the table.
     pub fn new(limit: usize) -> Self {
-        Self { limit, to: None, within: None }
+        Self { limit, to: None, within: None, is_exact: false }
     }
 }
 

@@ -63,6 +63,8 @@ impl FromRequestParts<Api> for About {
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
         if !parts.method.is_safe() {
             OrTenant::<Operator>::from_request_parts(parts, api).await?;
+            // As at other routes, a malformed request fails before its tenant is looked up.
+            ChangeOptions::from_request_parts(parts, api).await?;
         }
         let mut tenant = None;
         let caller = if parts

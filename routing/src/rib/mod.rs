@@ -322,6 +322,9 @@ pub(crate) fn chosen<'a>(
     let owned = |(prefix, first): (IpNet, &Key)| (prefix, *first);
     match (query.to, within) {
         (Some(to), _) => Box::new(all.get_lpm(&to.into()).map(owned).filter(is_within).into_iter()),
+        (None, Some(within)) if query.is_exact => {
+            Box::new(all.get_key_value(&within).map(owned).into_iter())
+        }
         (None, Some(within)) => {
             let itself = all.get_key_value(&within).map(owned);
             Box::new(itself.into_iter().chain(after(all, Some(within)).take_while(is_within)))

@@ -116,7 +116,7 @@ pub(crate) struct Routing {
     bells: Vec<Arc<Doorbell>>,
     /// Starts with the first configuration that has BGP, and runs until the node ends.
     speaker: OnceLock<SpeakerThread>,
-    stock: watch::Sender<Stock>,
+    stock: watch::Sender<Arc<Stock>>,
     shut: watch::Sender<Vec<String>>,
     /// Renewed once a second.
     pub(crate) outages: watch::Sender<Outages>,
@@ -436,7 +436,7 @@ impl Routing {
 
     /// Sets what the chain has to offer.
     pub(crate) fn set_stock(&self, stock: Stock) {
-        self.stock.send_replace(stock);
+        self.stock.send_replace(Arc::new(stock));
         self.speaker.get().iter().for_each(|speaker| speaker.exchange.lanes.bell.ring());
     }
 

@@ -54,7 +54,7 @@ pub(crate) struct BgpStatus {
 pub(super) struct Wiring {
     pub(super) first_pipe: Arc<Doorbell>,
     pub(super) announcer: Announcer,
-    pub(super) stock: watch::Receiver<Stock>,
+    pub(super) stock: watch::Receiver<Arc<Stock>>,
     /// The peers that an operator wants no session with.
     pub(super) shut: watch::Receiver<Vec<String>>,
     pub(super) layout: Arc<Layout>,
@@ -269,7 +269,8 @@ impl SpeakerWorker {
     /// Decides what the node announces, and what it holds back from single peers.
     fn decide(&self) -> Decision {
         let Wiring { announcer, stock, layout, .. } = &self.wiring;
-        let stock = &*stock.borrow();
+        // A held borrow would stop the thread that sends heartbeats, when it sets the next stock.
+        let stock = &Arc::clone(&stock.borrow());
         let settings = &self.settings;
         let supply = &self.speaker.supply();
         let silent = &layout.board.silent_hops();
@@ -279,8 +280,8 @@ impl SpeakerWorker {
             settings,
             supply,
             silent,
-            learned: &|prefix| self.hops_within(prefix, |it| it.parse() == Ok(prefix)),
-            learned_within: &|prefix| self.hops_within(prefix, |_| true),
+            learned: &|prefix| self.hops_within(prefix, true),
+            learned_within: &|prefix| self.hops_within(prefix, false),
             table: &self.table,
             once_learned: &self.once_learned,
         };
@@ -310,11 +311,12 @@ impl SpeakerWorker {
         }
     }
 
-    /// Returns the next hops of the learned routes within a prefix that a filter takes.
-    fn hops_within(&self, prefix: IpNet, takes: impl Fn(&str) -> bool) -> Vec<Station> {
+    /// Returns the next hops of the learned routes within a prefix, or to exactly that one.
+    fn hops_within(&self, prefix: IpNet, is_exact: bool) -> Vec<Station> {
         let mut query = RouteQuery::new(HOPS_MAX);
         query.within = Some(prefix);
-        let taken = self.speaker.routes(&query).into_iter().filter(|it| takes(&it.prefix));
+        query.is_exact = is_exact;
+        let taken = self.speaker.routes(&query).into_iter();
         taken.map(|it| Neighbour { link: LinkId(it.link), address: it.via }.into()).collect()
     }
 

@@ -125,9 +125,16 @@ fn queries_choose_by_address_and_by_prefix() {
         (9, "", "::/0", "::/0,2000::/3"),
         (9, "", "12.0.0.0/8", ""),
     ] {
-        let query = RouteQuery { limit, to: to.parse().ok(), within: within.parse().ok() };
+        let mut query = RouteQuery::new(limit);
+        query.to = to.parse().ok();
+        query.within = within.parse().ok();
         let routes = network.nodes[0].speaker.routes(&query);
         assert_eq!(routes.into_iter().map(|it| it.prefix).collect::<Vec<_>>().join(","), wanted);
+        if query.within.is_some() {
+            query.is_exact = true;
+            let exact = network.nodes[0].speaker.routes(&query).into_iter().map(|it| it.prefix);
+            assert!(exact.eq(wanted.split(',').filter(|it| *it == within)));
+        }
     }
 }
 
