@@ -7,7 +7,6 @@ mod authority;
 mod connection;
 mod directory;
 mod guard;
-#[doc(hidden)]
 pub mod joining;
 mod room;
 mod tls;

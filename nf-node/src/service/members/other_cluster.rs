@@ -160,12 +160,8 @@ impl Watch<'_> {
             let turn = async {
                 while records.changed().await.is_ok() && self.state.is_silent() == is_silent {}
             };
-            let searching = async {
-                tokio::time::sleep(SEARCH_INTERVAL).await;
-                self.search().await;
-            };
             tokio::select! {
-                () = searching => {}
+                () = tokio::time::sleep(SEARCH_INTERVAL) => self.search().await,
                 () = turn => {}
                 () = self.other_cluster.news.notified() => {}
                 _ = lacks_chain.changed() => {}
