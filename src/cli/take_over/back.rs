@@ -93,7 +93,7 @@ impl Return {
         let _ = self.copy_flows(client).await;
         silence::begin(client).await?;
         let speaking = silence::until_all_silent(client).await?;
-gateway.serve_known_flows();
+        gateway.serve_known_flows();
         self.copy_flows(client).await?;
         if speaking.is_empty() {
             Ok(())

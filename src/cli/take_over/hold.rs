@@ -121,12 +121,12 @@ impl OldGateway {
     }
 
     /// Draws the known flows back, while others still wait. `release` repeats it, and reports.
-pub(super) fn serve_known_flows(&self) {
-let _ = nft(&format!("delete table arp {TABLE}\n"));
-self.moved_links().for_each(|it| drop(self.announce(it)));
-}
+    pub(super) fn serve_known_flows(&self) {
+        let _ = nft(&format!("delete table arp {TABLE}\n"));
+        self.moved_links().for_each(|it| drop(self.announce(it)));
+    }
 
-/// Ends the hold, and draws the traffic back. Neighbours that miss it ask again soon.
+    /// Ends the hold, and draws the traffic back. Neighbours that miss it ask again soon.
     pub(super) fn release(&self) -> Fallible<()> {
         nft(&removal())?;
         for round in 0..ANNOUNCEMENTS {
