@@ -61,22 +61,23 @@ impl FromRequestParts<Api> for About {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
+        let path = parts.extensions.get::<MatchedPath>();
+        let of_cluster = match path.is_some_and(|it| it.as_str().starts_with("/v1/tenants/")) {
+            true => None,
+            false => Some(Caller::from_request_parts(parts, api).await?),
+        };
         if !parts.method.is_safe() {
             OrTenant::<Operator>::from_request_parts(parts, api).await?;
             // As at other routes, a malformed request fails before its tenant is looked up.
             ChangeOptions::from_request_parts(parts, api).await?;
         }
         let mut tenant = None;
-        let caller = if parts
-            .extensions
-            .get::<MatchedPath>()
-            .is_some_and(|it| it.as_str().starts_with("/v1/tenants/"))
-        {
+        let caller = if let Some(caller) = of_cluster {
+            caller
+        } else {
             let caller = OrTenant::<Caller>::from_request_parts(parts, api).await?;
             let Path(Named { tenant: name }) = Path::from_request_parts(parts, api).await?;
             caller.visit(api, tenant.insert(name)).await?.caller
-        } else {
-            Caller::from_request_parts(parts, api).await?
         };
         let Path(OfKind { kind }) = Path::from_request_parts(parts, api).await?;
         Ok(Self { api: api.clone(), caller, tenant, kind })
