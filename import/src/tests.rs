@@ -122,3 +122,45 @@ fn balancers_keep_names_comments_and_weights() {
     }
     assert!(attempt(haproxy).unwrap().settings.contains("name = \"one\""));
 }
+
+#[test]
+fn the_clients_that_haproxy_denies_get_a_rule() {
+    let proxy = |rules: &str| {
+        format!(
+            "listen db\n bind 10.0.0.80:1\n acl own src 10.0.0.0/8\n{rules}\n server a \
+             10.0.0.21:2\n"
+        )
+    };
+    for (written, denied) in [
+        ("content reject if ! own", "not 10.0.0.0/8"),
+        ("content reject if own\nacl own src 11.0.0.0/8", "10.0.0.0/7"),
+        ("connection reject unless own || { src 11.0.0.0/8 }", "not 10.0.0.0/7"),
+        ("connection reject if own !{ src 10.0.0.0/9 }", "10.128.0.0/9"),
+        ("connection accept if own\ntcp-request connection reject", "not 10.0.0.0/8"),
+        ("connection accept if own\ntcp-request content reject", "0.0.0.0/0"),
+    ] {
+        let rule = format!("reject in tcp from {denied} to 0.0.0.0/0 port 2");
+        assert_eq!(rules(&proxy(&format!("tcp-request {written}"))), [&rule, "allow in any"]);
+    }
+    let unclear = proxy("tcp-request content reject if own\nacl own dst_port 1");
+    assert_eq!(attempt(&unclear).unwrap().settings, "");
+}
+
+#[test]
+fn a_forward_keeps_its_clients_or_is_refused() {
+    let nat = |rules: &str| {
+        format!(
+            "table ip t {{ chain n {{ type nat hook prerouting priority \
+             -100\n{rules}\n}}\n}}\n"
+        )
+    };
+    let refused = |text: &str| {
+        let all = attempt(&nat(text)).unwrap().findings.into_iter();
+        Vec::from_iter(all.filter(|it| it.outcome == Outcome::Refused).map(|it| it.place.line))
+    };
+    let open = "iifname wan tcp dport 443 dnat to 10.0.0.5:22";
+    assert!(rules(&nat(open)).contains(&"deny out any to 192.0.2.2".to_owned()));
+    let reflected = open.replace("wan", "lan ip daddr 192.0.2.2");
+    assert_eq!(refused(&format!("{reflected}\n{open}")), [0; 0]);
+    assert_eq!(refused(&format!("{open}\n{}", open.replace("443", "22 ip saddr 192.0.2.7"))), [2]);
+}

@@ -97,6 +97,20 @@ impl Catalogue {
         self.bare_items(kind).into_iter().map(|it| self.with_clients(kind, it)).collect()
     }
 
+    /// Returns the forwards and the services.
+    pub(super) fn entrances(&self) -> impl Iterator<Item = (ItemKind, Item)> {
+        [ItemKind::Forwards, ItemKind::Services]
+            .into_iter()
+            .flat_map(|kind| self.items(kind).into_iter().map(move |it| (kind, it)))
+    }
+
+    /// Returns the position for a new rule. A ban also holds for forwards and services.
+    pub(super) fn place_for(&self, rule: &str) -> usize {
+        let entrances = NamedRule::is_ban(rule).then(|| self.entrances()).into_iter().flatten();
+        let own = entrances.filter_map(|(_, it)| self.rule_named(&it.name));
+        own.chain(self.rules.iter().position(|it| it.hides(rule))).min().unwrap_or(self.rules.len())
+    }
+
     pub(crate) fn find(&self, kind: ItemKind, name: &str) -> Option<Item> {
         let is_it = |it: &Item| {
             it.name == name || kind == ItemKind::Sets && it.name.eq_ignore_ascii_case(name)

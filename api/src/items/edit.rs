@@ -4,7 +4,7 @@ use super::catalogue::{Catalogue, Item, RULES, SERVICES};
 use super::kinds::{ItemKind, Keys, plain};
 use super::refused;
 use super::rules::{NamedRule, Target};
-use super::text::{list_at, merged, put, to_json};
+use super::text::{list_at, merged, put, rename_set, to_json};
 use crate::problem::{Problem, ProblemKind};
 use crate::settings::parts::{insert, other_spelling, remove, remove_table, table_at};
 use nearstate_nf_node::commented_document::spread;
@@ -166,7 +166,9 @@ fn complete_forward(keys: &mut Keys, catalogue: &Catalogue) -> Result<(), Proble
 impl Editor {
     fn require(&self, function: &str) -> Result<(), Problem> {
         let lacks = || {
-            conflict(format_args!("the chain has no {function}: add it to the settings as a whole"))
+            conflict(format_args!(
+                "the chain has no {function}: add it with `nearstate config apply`"
+            ))
         };
         self.before.runs(function).then_some(()).ok_or_else(lacks)
     }
@@ -201,11 +203,7 @@ impl Editor {
         let given = given.map(|it| {
             it.ok_or_else(|| refused(format_args!("give a position from 1 to {}", last + 1)))
         });
-        let at = given
-            .transpose()?
-            .or(old)
-            .or_else(|| all.iter().position(|it| it.hides(&rule)))
-            .unwrap_or(last);
+        let at = given.transpose()?.or(old).unwrap_or_else(|| self.before.place_for(&rule));
         if old == Some(at) && all[at].rule == rule && all[at].name == name {
             return Ok(());
         }
@@ -233,6 +231,7 @@ impl Editor {
         let path = old.map_or(kind.lists()[usize::from(of_nat64)], |it| it.list);
         match kind {
             ItemKind::Forwards | ItemKind::Pools => self.require(path[0])?,
+            ItemKind::Sets => old.map_or(Ok(()), |it| self.follow_set(&it.name, new.as_ref()))?,
             ItemKind::Services if !self.before.runs("load-balancer") => {
                 let functions = self.array(&["functions"])?;
                 insert(functions, functions.len(), "load-balancer".into());
@@ -313,7 +312,49 @@ impl Editor {
         if target.clients_in(&NamedRule::read(&rule).rule) != Some(&from) {
             return Err(refused("`from` is any, none, or a list of addresses and sets"));
         }
+        if own.is_none_or(|at| self.before.rules[at].rule != rule) {
+            let before = own.and(old).and_then(|it| Target::of(kind, &it.keys));
+            self.check_sharing(old, before.as_ref(), &target, &from)?;
+        }
         self.set_rule(own, json!({ "name": name, "rule": rule }).as_object())
+    }
+
+    /// Refuses a rule that would also decide on the clients of another forward or service.
+    fn check_sharing(
+        &self,
+        old: Option<&Item>,
+        before: Option<&Target>,
+        target: &Target,
+        from: &str,
+    ) -> Result<(), Problem> {
+        for (kind, other) in self.before.entrances() {
+            let is_itself = old.is_some_and(|it| it.list == other.list && it.at == other.at);
+            let shared = Target::of(kind, &other.keys).filter(|it| !is_itself && it.meets(target));
+            let Some((shared, clients)) = shared.zip(text_of(&other.keys, "from")) else {
+                continue;
+            };
+            let follows = clients == "none" && before.is_some_and(|it| it.meets(&shared));
+            if clients != from && !follows {
+                return Err(conflict(format_args!(
+                    "the {} {} leads to the same inside port with from={clients}, and rules \
+                     cannot tell the two apart: use another port, or share its rule by from=none",
+                    kind.noun(),
+                    other.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the users of a set its new name, and refuses to remove one with users.
+    fn follow_set(&mut self, old: &str, new: Option<&Keys>) -> Result<(), Problem> {
+        let name = new.and_then(|it| text_of(it, "name"));
+        match rename_set(&mut self.document, old, name.as_deref().unwrap_or(old)) {
+            Some(user) if new.is_none() => {
+                Err(conflict(format_args!("the set {old} is in use: first change `{user}`")))
+            }
+            _ => Ok(()),
+        }
     }
 }
 

@@ -38,6 +38,7 @@ use utoipa::ToSchema;
 
 /// Tries of a change while others change the same tenant.
 const TRIES_MAX: usize = 32;
+const RULES_FILE: &str = "rules_file";
 
 /// The items of one kind, in the order of the settings.
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -61,6 +62,30 @@ pub struct ItemReport {
     pub warnings: Vec<String>,
     /// When the change is taken back unless it is confirmed, in milliseconds since 1970.
     pub rollback_at_ms: Option<u64>,
+}
+
+impl ItemReport {
+    fn of(settings::ChangeReport { mut change, rollback }: settings::ChangeReport) -> Self {
+        change.effects.extend(
+            (change.flows_ended > 0)
+                .then(|| format!("{} ended", counted(change.flows_ended, "denied flow"))),
+        );
+        change.warnings.extend(
+            change
+                .addresses_wait_for
+                .iter()
+                .map(|it| format!("new external ports wait for {it}: start it, or `forget` it")),
+        );
+        let nearstate_control::ApplyReport { version, applied, effects, warnings, .. } = change;
+        Self {
+            version,
+            applied,
+            effects,
+            warnings,
+            rollback_at_ms: rollback.map(|it| it.deadline_ms),
+            ..Self::default()
+        }
+    }
 }
 
 /// The settings or a tenant's file, as they are in force.
@@ -101,7 +126,7 @@ impl Api {
         change: &ItemChange,
         options: &ChangeOptions,
     ) -> Result<ItemReport, Problem> {
-        let difference = Mutex::default();
+        let preview = Mutex::<ItemReport>::default();
         let edit = |old: &str| {
             if options.preconditions.ask_existence() {
                 options.preconditions.check_existence(
@@ -109,7 +134,16 @@ impl Api {
                 )?;
             }
             let new = change.apply_to(old)?;
-            *lock(&difference) = unified_diff(["before", "after"], [old, &new], Some(DIFF_TIMEOUT));
+            let has_file = change.kind == ItemKind::Rules
+                && old.contains(RULES_FILE)
+                && !Catalogue::read(old)?.chain["firewall"][RULES_FILE].is_null();
+            *lock(&preview) = ItemReport {
+                difference: unified_diff(["before", "after"], [old, &new], Some(DIFF_TIMEOUT)),
+                warnings: Vec::from_iter(has_file.then(|| {
+                    format!("the rules of `{RULES_FILE}` stay, and come last: change them there")
+                })),
+                ..ItemReport::default()
+            };
             Ok(new)
         };
         let action = change.action();
@@ -121,32 +155,10 @@ impl Api {
         };
         let report = match tenant {
             Some(name) => self.edit_tenant(caller, name, &edit, &options).await?,
-            None => {
-                let settings::ChangeReport { mut change, rollback } =
-                    settings::edit(self, caller, &action, &edit, &options).await?;
-                change.effects.extend(
-                    (change.flows_ended > 0)
-                        .then(|| format!("{} ended", counted(change.flows_ended, "denied flow"))),
-                );
-                change.warnings.extend(
-                    change
-                        .addresses_wait_for
-                        .iter()
-                        .map(|it| format!("new external ports wait for {it}")),
-                );
-                let nearstate_control::ApplyReport { version, applied, effects, warnings, .. } =
-                    change;
-                ItemReport {
-                    version,
-                    applied,
-                    effects,
-                    warnings,
-                    rollback_at_ms: rollback.map(|it| it.deadline_ms),
-                    ..ItemReport::default()
-                }
-            }
+            None => ItemReport::of(settings::edit(self, caller, &action, &edit, &options).await?),
         };
-        Ok(ItemReport { difference: std::mem::take(&mut lock(&difference)), ..report })
+        let ItemReport { difference, warnings, .. } = std::mem::take(&mut *lock(&preview));
+        Ok(ItemReport { difference, warnings: [warnings, report.warnings].concat(), ..report })
     }
 
     async fn edit_tenant(

@@ -24,6 +24,12 @@ impl NamedRule {
         Self { name, rule: words.join(" ") }
     }
 
+    /// Whether a rule shuts out certain clients.
+    pub(super) fn is_ban(rule: &str) -> bool {
+        let rule = rule.to_lowercase().replacen("from zone", "", 1);
+        !rule.starts_with("allow") && !rule.contains(" out ") && rule.contains(" from ")
+    }
+
     /// Whether this rule decides on all flows that another one could match.
     pub(super) fn hides(&self, other: &str) -> bool {
         let [own, other] = [&self.rule, other].map(str::to_lowercase);
@@ -75,6 +81,22 @@ impl Target {
             let [hosts, ports] = [hosts, ports].map(|it| Vec::from_iter(it).join(","));
             Self { protocol, hosts, ports: Some(ports) }
         })
+    }
+
+    /// Whether the firewall could take a flow of one for a flow of the other.
+    pub(super) fn meets(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(Self::port_ranges);
+        (self.protocol == other.protocol || self.protocol == "any" || other.protocol == "any")
+            && self.hosts.split(',').any(|host| other.hosts.split(',').any(|it| it == host))
+            && own.iter().any(|a| others.iter().any(|b| a[0] <= b[1] && b[0] <= a[1]))
+    }
+
+    fn port_ranges(&self) -> Vec<[u16; 2]> {
+        let range = |it: &str| {
+            let (first, last) = it.split_once('-').unwrap_or((it, it));
+            Some([first.parse().ok()?, last.parse().ok()?])
+        };
+        self.ports.as_deref().unwrap_or("0-65535").split(',').filter_map(range).collect()
     }
 
     pub(super) fn rule(&self, from: &str) -> String {

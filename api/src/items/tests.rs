@@ -135,3 +135,32 @@ fn wrong_changes_name_their_cause() {
         assert!(problem.detail().contains(cause), "{words}: {problem}");
     }
 }
+
+#[test]
+fn no_item_admits_the_clients_that_another_one_shuts_out() {
+    let document = &mut TABLES.to_owned();
+    ALL.into_iter().for_each(|(kind, words)| drop(edit(document, kind, Order::Add, words)));
+    for (kind, words) in [
+        (Forwards, "open | external=444 | inside=10.0.0.5:443"),
+        (Forwards, "open | external=540-549 | inside=10.0.0.5:440"),
+        (Forwards, "open | external=192.0.2.9 | inside=10.0.0.5"),
+        (Forwards, "closed | external=81 | inside=10.0.0.12 | from=@office"),
+        (Services, "open | address=192.0.2.81:80 | backends=10.0.0.5:443"),
+    ] {
+        let problem = attempt(document, kind, Order::Add, words).unwrap_err();
+        assert!(problem.detail().contains("the same inside port"), "{words}: {problem}");
+    }
+    edit(document, Forwards, Order::Add, "too | external=444 | inside=10.0.0.5:443 | from=none");
+    edit(document, Forwards, Order::Change, "web | from=any");
+    let rules = edit(document, Rules, Order::Add, "ban | rule=deny in any from 192.0.2.1");
+    assert!(rules[2].ends_with("ban") && rules[3].ends_with("web"), "{rules:?}");
+}
+
+#[test]
+fn rules_follow_the_name_of_their_set() {
+    let document = &mut TABLES.to_owned();
+    ALL.into_iter().for_each(|(kind, words)| drop(edit(document, kind, Order::Add, words)));
+    assert!(edit(document, Sets, Order::Change, "office | name=hq")[2].contains("from @hq to"));
+    let problem = attempt(document, Sets, |_| Order::Remove, "hq").unwrap_err();
+    assert!(problem.detail().ends_with("name web`"), "{problem}");
+}

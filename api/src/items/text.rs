@@ -5,6 +5,7 @@ use super::refused;
 use crate::problem::Problem;
 use crate::settings::parts::{other_spelling, push_table, set, table_at};
 use serde_json::Value as Json;
+use toml_edit::visit_mut::VisitMut;
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, TableLike, Value};
 
 /// Keys may have dashes in place of underscores.
@@ -123,4 +124,37 @@ pub(super) fn merged(mut old: Keys, patch: &Keys) -> Keys {
         }
     }
     old
+}
+
+/// Replaces `@old` in all rules and selectors. Returns one that has it.
+pub(super) fn rename_set(document: &mut DocumentMut, old: &str, new: &str) -> Option<String> {
+    let mut renaming = Renaming { old, new, user: None };
+    renaming.visit_document_mut(document);
+    renaming.user
+}
+
+struct Renaming<'a> {
+    old: &'a str,
+    new: &'a str,
+    user: Option<String>,
+}
+
+impl VisitMut for Renaming<'_> {
+    fn visit_string_mut(&mut self, text: &mut toml_edit::Formatted<String>) {
+        const SEPARATORS: [char; 2] = [' ', ','];
+        let renamed = String::from_iter(text.value().split_inclusive(SEPARATORS).map(|word| {
+            match word.trim_end_matches(SEPARATORS).strip_prefix('@') {
+                Some(name) if name.eq_ignore_ascii_case(self.old) => {
+                    self.user = Some(text.value().clone());
+                    word.replacen(name, self.new, 1)
+                }
+                _ => word.to_owned(),
+            }
+        }));
+        if self.old != self.new && renamed != *text.value() {
+            let decor = text.decor().clone();
+            *text = toml_edit::Formatted::new(renamed);
+            *text.decor_mut() = decor;
+        }
+    }
 }

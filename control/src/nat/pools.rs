@@ -6,6 +6,7 @@ use crate::numbers;
 use crate::store::requests::{OwnedShard, flow_shards};
 use nearstate_nf_node::config::address_plan::AddressPlan;
 use nearstate_nf_node::config::tenant::Tenant;
+use nearstate_nf_node::service::known_ports;
 use nearstate_placement::Map;
 use nearstate_placement::messages::questions::{Answer, Question};
 use nearstate_placement::messages::store_api::{HeldPool, HeldPools};
@@ -266,11 +267,15 @@ impl ClusterClient {
     /// members know the addresses.
     pub(crate) async fn addresses_wait_for(&self) -> Vec<String> {
         let find = async {
-            let wanted = self.address_plan().await.filter(|plan| plan.version > 0)?.version;
+            let plan = self.plan_text().await?;
+            let wanted = AddressPlan::from_text(&plan).ok().filter(|it| it.version > 0)?.version;
             let members = self.levels(&Question::Levels {}).await.ok()?.members;
             let silent = members.into_iter().filter(|it| it.level.is_none());
             let silent: Vec<String> = silent.map(|it| it.member).collect();
             let map = self.map().await.ok().filter(|_| !silent.is_empty())?;
+            if self.records().await.is_ok_and(|it| known_ports::are_known(&plan, &it)) {
+                return None;
+            }
             for member in map.alive().filter(|it| !silent.contains(&it.label())).collect::<Vec<_>>()
             {
                 let Ok(report) = self.status_of(To::member(member)).await else { continue };
@@ -293,9 +298,13 @@ impl ClusterClient {
 
     /// Asks how the NAT's addresses are changing. Release 0.1.0 does not know the question.
     pub(crate) async fn address_plan(&self) -> Option<AddressPlan> {
+        AddressPlan::from_text(&self.plan_text().await?).ok()
+    }
+
+    async fn plan_text(&self) -> Option<String> {
         let question = Question::Settings { newer_than: (0, 0), wait_ms: 0 };
         match self.send(To::Any, &question).await.ok()?.answer {
-            Answer::Settings(settings) => AddressPlan::from_text(&settings.address_plan).ok(),
+            Answer::Settings(settings) => Some(settings.address_plan),
             _ => None,
         }
     }

@@ -1,8 +1,10 @@
 //! Reads the sections of HAProxy, and the directives of frontends.
 
+use super::clients::Clients;
 use super::haproxy_servers::{Pool, milliseconds};
 use super::service::Service;
 use super::{Balancer, Listener};
+use crate::filter::ranges::Ranges;
 use crate::report::Report;
 use crate::source::Line;
 use crate::toml_text::list;
@@ -27,13 +29,12 @@ const OTHER_SECTIONS: [&str; 14] = [
     "traces",
 ];
 /// Directives, options and timeouts without an effect on relayed connections, by their beginnings.
-const OF_PROCESS: [&str; 22] = [
+const OF_PROCESS: [&str; 21] = [
     "log",
     "stats",
     "error",
     "description",
     "id",
-    "acl",
     "email-alert",
     "monitor",
     "backlog",
@@ -150,6 +151,10 @@ impl Balancer<'_> {
         let used = Vec::from_iter(
             lines.filter(|it| it.words[0].ends_with("_backend")).filter_map(|it| it.words.get(1)),
         );
+        let limits = all.iter().flat_map(|it| &it.lines).filter(|it| it.words[0] == "maxconn");
+        limits.for_each(|it| {
+            report.differs(&it.place, "the size of the tables limits the connections")
+        });
         for section in &all {
             match section.kind() {
                 "frontend" | "listen" => self.add_frontend(section, &all, report)?,
@@ -238,15 +243,13 @@ impl Balancer<'_> {
         }
         let mut pool = Pool::default();
         // A frontend inherits the directives of backends, and has no use for them.
-        let is_open = self.read_directives(&lines, &mut Pool::default(), true, report)
-            & self.read_directives(&back_lines, &mut pool, false, report);
+        let denied = self
+            .read_directives(&lines, &mut Pool::default(), true, report)
+            .zip(self.read_directives(&back_lines, &mut pool, false, report));
         let service = pool.service(self, report);
         let listeners = self.listeners(front, report)?;
-        let Some(service) = service.filter(|_| is_open) else {
-            report.refuse(
-                &front.head.place,
-                "it is left out, so that no client gets what HAProxy denies",
-            );
+        let Some((service, denied)) = service.zip(denied.map(|(a, b)| a.or(&b))) else {
+            report.refuse(&front.head.place, "it is left out, because it needs a refused line");
             return Ok(());
         };
         let sections = if core::ptr::eq(front, back) { vec![front] } else { vec![front, back] };
@@ -255,25 +258,28 @@ impl Balancer<'_> {
             .filter(|it| it.words[0] != "server")
             .flat_map(|it| it.comments.clone())
             .collect();
-        let service = Service { name: front.name().to_owned(), comments, ..service };
+        let service = Service { name: front.name().to_owned(), comments, denied, ..service };
         listeners.iter().try_for_each(|it| self.add(&service, it, report))
     }
 
-    /// Returns whether the settings can do without the refused lines.
+    /// Returns the denied clients, if the settings can do without the refused lines.
     fn read_directives<'a>(
         &mut self,
         lines: &[&'a Line],
         pool: &mut Pool<'a>,
         is_front: bool,
         report: &mut Report,
-    ) -> bool {
+    ) -> Option<Ranges> {
         let mut is_open = true;
+        let mut clients = Clients::default();
+        // A rule also sees the later lines of its ACL.
+        let (acls, others): (Vec<&Line>, _) = lines.iter().partition(|it| it.words[0] == "acl");
         let mut unused = Report::default();
         let begins = |word: &str, among: &[&str]| among.iter().any(|it| word.starts_with(it));
-        for line in lines {
+        for line in acls.into_iter().chain(others) {
             let place = &line.place;
             match line.words()[..] {
-                ["mode" | "bind" | "default_backend", ..] | ["use_backend", _] => {}
+                ["mode" | "maxconn" | "bind" | "default_backend", ..] | ["use_backend", _] => {}
                 ["timeout", "client" | "server" | "tunnel", time] => {
                     self.idle_s = self.idle_s.max(milliseconds(time).unwrap_or(0) / 1000);
                     report.differs(
@@ -281,13 +287,13 @@ impl Balancer<'_> {
                         "idle connections last at least that long, by `tcp_established_s`",
                     );
                 }
+                _ if clients.read(line).is_some() => {}
+                ["acl", ..] => report.apart(place, "an ACL acts only through its rules"),
                 _ if pool.read(line, if is_front { &mut unused } else { &mut *report }) => {}
                 ["timeout", ..] => {
                     report.apart(place, "clients and backends keep their own timeouts")
                 }
-                ["maxconn", _] => {
-                    report.differs(place, "the size of the tables limits the connections")
-                }
+
                 ["option", option, ..] if begins(option, &OPTIONS_OF_PROCESS) => {
                     report.apart(place, "it concerns logs, sockets or HTTP")
                 }
@@ -297,14 +303,13 @@ impl Balancer<'_> {
                 _ => {
                     report.refuse(
                         place,
-                        "a service takes all clients, and reads no content; firewall \
-                         rules can select clients",
+                        "a service has one pool, reads no content, and tests only `src`",
                     );
                     is_open = false;
                 }
             }
         }
-        is_open
+        is_open.then_some(clients.denied)
     }
 
     /// Returns one listener for each address, with all its ports.

@@ -6,6 +6,13 @@ use crate::report::Report;
 use crate::source::Line;
 use crate::toml_text::list;
 
+/// An anonymous bind, and the result code of its answer (RFC 4511, 4.2).
+const LDAP_BIND: &[u8] = b"\x30\x0c\x02\x01\x01\x60\x07\x02\x01\x03\x04\0\x80\0";
+const LDAP_SUCCESS: &[u8] = b"\x0a\x01\0";
+/// The ends of the headers of MySQL's packets 0 and 2, with the first bytes of a good answer.
+const MYSQL_GREETING: &[u8] = b"\0\0\0\x0a";
+const MYSQL_OK: &[u8] = b"\x07\0\0\x02\0";
+
 /// The lines that describe a probe. Only the last `option` counts.
 #[derive(Default)]
 pub(super) struct Probe<'a> {
@@ -86,6 +93,14 @@ fn bytes(text: &str) -> Vec<u8> {
     single.unwrap_or_else(|| text.into())
 }
 
+/// Returns a login without a password, and a logout. MySQL blocks hosts that only connect.
+fn mysql_login(user: &str) -> Option<Vec<u8>> {
+    // Protocol 4.1 with a counted password, packets of 16 MiB, and UTF-8.
+    let terms = b"\0\x82\0\0\0\0\0\x01\x21";
+    let body = [&terms[..], &[0; 23], user.as_bytes(), &[0; 2]].concat();
+    Some([&[u8::try_from(body.len()).ok()?, 0, 0, 1][..], &body, b"\x01\0\0\0\x01"].concat())
+}
+
 fn from_hex(digits: &str) -> Option<Vec<u8>> {
     (0..digits.len())
         .step_by(2)
@@ -116,6 +131,12 @@ impl Request {
                     &[&(body.len() as u32 + 4).to_be_bytes()[..], &body].concat(),
                     b"R\0\0\0",
                 );
+            }
+            ["option", "ldap-check"] => self.dialogue(LDAP_BIND, LDAP_SUCCESS),
+            ["option", "mysql-check"] => self.dialogue(b"", MYSQL_GREETING),
+            ["option", "mysql-check", "user", user]
+            | ["option", "mysql-check", "user", user, "post-41" | "pre-41"] => {
+                self.dialogue(&mysql_login(user)?, MYSQL_OK)
             }
             ["option", "smtpchk", ..] => {
                 self.dialogue(b"", b"220");

@@ -147,6 +147,7 @@ pub(super) struct Pool<'a> {
     servers: Vec<Server<'a>>,
     retries: Option<u64>,
     redispatches: bool,
+    takes_first: Option<&'a Line>,
     sticks: bool,
     sticks_for_ms: Option<u64>,
     /// Whether a refused line decides which backend may get a client.
@@ -158,6 +159,9 @@ impl<'a> Pool<'a> {
     pub(super) fn read(&mut self, line: &'a Line, report: &mut Report) -> bool {
         let place = &line.place;
         let mut result = Ok(());
+        if line.words[0] == "balance" {
+            self.takes_first = Some(line).filter(|_| line.words() == ["balance", "first"]);
+        }
         match line.words()[..] {
             ["balance"] | ["balance", "roundrobin" | "static-rr"] => {
                 self.keys.text("method", "round-robin")
@@ -167,8 +171,17 @@ impl<'a> Pool<'a> {
                 self.keys.text("method", "client-address")
             }
             ["balance", method] if method.starts_with("random") => self.keys.text("method", "hash"),
-            ["balance", ..] => result = Err("a service has no such method".to_owned()),
-            ["retries", count] => self.retries = count.parse().ok(),
+            ["balance", "first"] => {}
+            ["balance", ..] => {
+                result = Err("take roundrobin, leastconn, source, random or first".to_owned())
+            }
+            ["retries", count] => {
+                self.retries = count.parse().ok();
+                report.differs(
+                    place,
+                    "clients repeat their SYNs themselves; `redispatch` moves them",
+                );
+            }
             ["no", "option", "redispatch"] | ["option", "redispatch", "0"] => {
                 self.redispatches = false
             }
@@ -231,6 +244,16 @@ impl<'a> Pool<'a> {
         }
         if service.check.as_ref().is_none_or(|it| it.has("port")) {
             service.backends.iter_mut().for_each(|it| _ = it.keys.remove("check_port"));
+        }
+        if let Some(line) = self.takes_first {
+            if service.keys.remove("all_backups")
+                || service.backends.iter().any(|it| it.keys.has("max_connections"))
+            {
+                report.refuse(&line.place, "a service does not fill one backend after the other");
+                return None;
+            }
+            service.backends.sort_by_key(|it| it.keys.has("backup"));
+            service.backends.iter_mut().skip(1).for_each(|it| it.keys.set("backup", true));
         }
         (!self.is_broken).then_some(service)
     }
@@ -298,6 +321,7 @@ impl Server<'_> {
             name: Some((*name).to_owned()),
             comments: line.comments.clone(),
             address,
+            port: port.to_owned(),
             keys,
         })
     }

@@ -9,7 +9,8 @@ use crate::{Host, ImportError, Source};
 use std::net::IpAddr;
 
 /// Directives that a check inherits from its real and its virtual server.
-const OF_CHECKS: [&str; 10] = [
+const OF_CHECKS: [&str; 11] = [
+    "helo_name",
     "delay_loop",
     "connect_timeout",
     "retry",
@@ -215,8 +216,15 @@ impl Balancer<'_> {
                 ["uthreshold", "0"] => {}
                 ["uthreshold", most] => keys.set("max_connections", number(most)?),
                 [kind] if kind.ends_with("_CHECK") || kind.ends_with("_GET") => {
-                    let own = check(&[directive, real, server])
-                        .ok_or_else(|| format!("a probe cannot do what its {kind} does"))?;
+                    let own = check(&[directive, real, server]).ok_or_else(|| {
+                        format!("its {kind} does more than a probe: one connection, URL and status")
+                    })?;
+                    if kind == "SMTP_CHECK" {
+                        report.differs(
+                            &directive.line.place,
+                            "the probe only waits for the greeting",
+                        );
+                    }
                     if *service.check.get_or_insert_with(|| own.clone()) != own {
                         return Err("all backends of a service have one check".to_owned());
                     }
@@ -237,6 +245,7 @@ impl Balancer<'_> {
             name: None,
             comments: real.line.comments.clone(),
             address: Some(address),
+            port: port.to_owned(),
             keys,
         });
         Ok(())
@@ -246,9 +255,11 @@ impl Balancer<'_> {
 /// Reads a check. Its block comes first, and those that it inherits from follow.
 fn check(blocks: &[&Directive]) -> Option<Keys> {
     let mut keys = Keys::default();
-    let kinds = [("TCP_CHECK", "tcp"), ("HTTP_GET", "http"), ("SSL_GET", "https")];
+    let kinds =
+        [("TCP_CHECK", "tcp"), ("SMTP_CHECK", "tcp"), ("HTTP_GET", "http"), ("SSL_GET", "https")];
     let kind = kinds.iter().find(|it| it.0 == blocks[0].line.words[0])?.1;
     keys.text("kind", kind);
+    (blocks[0].line.words[0] == "SMTP_CHECK").then(|| keys.text("expect", "220"));
     for Directive { line, body } in
         blocks[0].body.iter().filter(|it| !OF_CHECKS.contains(&it.line.words()[0]))
     {

@@ -1,5 +1,6 @@
 //! Turns the proxies of HAProxy and the virtual servers of keepalived into services.
 
+mod clients;
 mod haproxy;
 mod haproxy_checks;
 mod haproxy_servers;
@@ -39,14 +40,27 @@ pub(crate) struct Balancer<'a> {
     names: Names,
     /// The address and the text of each service.
     services: Vec<(IpAddr, String)>,
+    guards: Vec<clients::Guard>,
+    /// Whether some backends need the cluster as their gateway.
+    is_gateway: bool,
     dns: Keys,
     idle_s: u64,
 }
 
 impl<'a> Balancer<'a> {
     pub(crate) fn new(options: &'a Options) -> Self {
-        let (virtual_addresses, sections, names, services, dns) = Default::default();
-        Self { options, virtual_addresses, sections, names, services, dns, idle_s: 0 }
+        let (virtual_addresses, sections, names, services, guards, dns) = Default::default();
+        Self {
+            options,
+            virtual_addresses,
+            sections,
+            names,
+            services,
+            guards,
+            is_gateway: false,
+            dns,
+            idle_s: 0,
+        }
     }
 
     pub(crate) fn has_services(&self) -> bool {
@@ -65,7 +79,7 @@ impl<'a> Balancer<'a> {
     fn add(
         &mut self,
         service: &Service,
-        Listener { place, address, ports }: &Listener,
+        listener @ Listener { place, address, ports }: &Listener,
         report: &mut Report,
     ) -> Result<(), ImportError> {
         let has_version = |it: &IpAddr| it.is_ipv4() == address.is_ipv4();
@@ -87,6 +101,8 @@ impl<'a> Balancer<'a> {
         }
         let sources = Vec::from_iter(self.options.source_nat.iter().copied().filter(has_version));
         let mut service = service.clone();
+        self.is_gateway |= sources.is_empty();
+        self.guards.extend((!service.is_udp).then(|| clients::Guard::of(&service, listener)));
         if !sources.is_empty() {
             service.keys.set("source_nat", list(sources));
         } else if service.needs_source_nat {
@@ -123,7 +139,10 @@ impl<'a> Balancer<'a> {
 
     pub(crate) fn settings(&self, report: &mut Report) -> String {
         for VirtualAddress { place, address, .. } in &self.virtual_addresses {
-            if self.services.iter().all(|it| Ok(it.0) != self.replaced(address.addr())) {
+            let is_spare = self.services.iter().all(|it| Ok(it.0) != self.replaced(address.addr()));
+            if is_spare && self.is_gateway {
+                report.differs(place, "no service has this address: give it to `nearstate init`");
+            } else if is_spare {
                 report.refuse(
                     place,
                     "no service has this address: import the file of HAProxy or the \
@@ -135,12 +154,14 @@ impl<'a> Balancer<'a> {
             return String::new();
         }
         let mut text =
-            "# With two interfaces, add a firewall: nodes forward all other packets too.\n"
-                .to_owned();
-        text += "[chain]\nfunctions = [\"load-balancer\"]\n";
+            "# With two interfaces, add rules: nodes forward all other packets too.\n".to_owned();
+        let firewall = clients::firewall(&self.guards, report);
+        let functions = firewall.iter().map(|_| "firewall").chain(["load-balancer"]);
+        text += &format!("[chain]\nfunctions = {}\n", list(functions));
         if self.idle_s > IDLE_S[0] {
             text += &format!("timeouts.tcp_established_s = {}\n", self.idle_s.min(IDLE_S[1]));
         }
+        text.extend(firewall);
         if self.dns != Keys::default() {
             text += &format!("\n[chain.dns]\n{}\n", self.dns.joined("\n"));
         }

@@ -1,5 +1,6 @@
 //! A service of the load balancer, and its text in the settings.
 
+use crate::filter::ranges::Ranges;
 use crate::toml_text::{Names, comments, quoted};
 use core::fmt::Display;
 use std::net::IpAddr;
@@ -44,6 +45,8 @@ pub(super) struct Backend {
     pub(super) comments: Vec<String>,
     /// `None` for a name in DNS.
     pub(super) address: Option<IpAddr>,
+    /// Empty for the port that the client has called.
+    pub(super) port: String,
     pub(super) keys: Keys,
 }
 
@@ -57,6 +60,8 @@ pub(super) struct Service {
     pub(super) keys: Keys,
     pub(super) backends: Vec<Backend>,
     pub(super) check: Option<Keys>,
+    /// The clients that get no connection.
+    pub(super) denied: Ranges,
 }
 
 /// Writes an address with a port, a list of ports, or none.

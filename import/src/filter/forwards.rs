@@ -43,14 +43,13 @@ impl Forward {
     /// Returns some of those flows as the firewall sees them.
     pub(super) fn after(&self, flows: &Region) -> Region {
         let moved = |port| self.ports.map_or(port, |it| port - it.external.first + it.first_inside);
-        let ports = flows[Field::Port]
-            .spans()
-            .iter()
-            .map(|it| Span { first: moved(it.first), last: moved(it.last) });
-        flows
-            .clone()
-            .with(Field::Destination, Ranges::of([self.inside]))
-            .with(Field::Port, ports.collect())
+        redirected(flows, self.inside, moved)
+    }
+
+    /// Undoes [`Self::after`].
+    pub(super) fn called(&self, flows: &Region) -> Region {
+        let moved = |port| self.ports.map_or(port, |it| port - it.first_inside + it.external.first);
+        redirected(flows, self.external, moved)
     }
 
     /// Returns a filter for the flows that the original does not send to this server.
@@ -67,15 +66,29 @@ impl Forward {
     }
 }
 
+fn redirected(flows: &Region, address: u128, moved: impl Fn(u128) -> u128) -> Region {
+    let ports = flows[Field::Port].spans().iter();
+    let ports = ports.map(|it| Span { first: moved(it.first), last: moved(it.last) });
+    flows.clone().with(Field::Destination, Ranges::of([address])).with(Field::Port, ports.collect())
+}
+
+/// Whether a decision only lets more clients use some forwards.
+fn repeats(Decision { region, action, .. }: &Decision, all: &[Forward]) -> bool {
+    let same = all.iter().filter(|it| it.action == *action);
+    let same = Vec::from_iter(same.map(|it| it.before().ignoring(&[Field::FromZone])));
+    Budget::default().difference(vec![region.clone()], &same).is_ok_and(|it| it.is_empty())
+}
+
 pub(super) fn forwards(dnat: &[Decision], site: &Site, report: &mut Report) -> Vec<Forward> {
     let mut all: Vec<Forward> = Vec::new();
+    let mut refused = Vec::new();
     for decision in dnat.iter().filter(|it| !it.accepts()) {
         let Some(origin) = &decision.origin else { continue };
         let found = match all.len() < FORWARDS_MAX {
             true => of_decision(decision, origin, site),
             false => Err("a NAT has at most 1,024 forwards"),
         };
-        for new in found.map_err(|why| report.refuse(&origin.place, why)).unwrap_or_default() {
+        for new in found.map_err(|why| refused.push((decision, why))).unwrap_or_default() {
             let arriving = new.before();
             match all.iter().find(|it| it.external == new.external && it.before().meets(&arriving))
             {
@@ -85,6 +98,9 @@ pub(super) fn forwards(dnat: &[Decision], site: &Site, report: &mut Report) -> V
                     .refuse(&origin.place, "an earlier forward has some of its external ports"),
             }
         }
+    }
+    for (decision, why) in refused.into_iter().filter(|it| !repeats(it.0, &all)) {
+        decision.origin.iter().for_each(|it| report.refuse(&it.place, why));
     }
     all
 }
@@ -103,7 +119,7 @@ fn of_decision(
     } else if outside.has(inside) || site.own_addresses().has(inside) {
         return Err("a forward must lead to an inside host");
     } else if !region[Field::FromZone].has(OUTSIDE) || !region[Field::Source].meets(&outside) {
-        return Err("settings redirect no flows from inside; inside hosts can use each forward");
+        return Err("settings redirect flows from inside only by a forward from outside");
     }
     let mut external = region[Field::Destination].and(&outside);
     if external.numbers().nth(FORWARDS_MAX).is_some() {

@@ -6,6 +6,7 @@
 mod decisions;
 mod flatten;
 mod forwards;
+mod hairpins;
 pub(crate) mod program;
 pub(crate) mod ranges;
 pub(crate) mod region;
@@ -31,7 +32,7 @@ use std::rc::Rc;
 const RULES_MAX: usize = 16_384;
 
 const DIRECT_CALLS: &str =
-    "rules treat a call of a forward's inside address like one of its external address";
+    "the clients of a forward also reach its inside port directly, if they have a route there";
 
 /// The decisions on ICMP errors of some types.
 struct ErrorRules {
@@ -135,13 +136,23 @@ impl Planner<'_> {
 
     fn filter(&mut self, stage: Stage) -> Result<Vec<Decision>, ImportError> {
         let early = self.at_hook(Hook::BeforeNat, stage)?;
+        let by_address = early.iter().filter(|it| {
+            stage == Stage::First
+                && !it.accepts()
+                && !it.region[Field::Destination].covers(&Ranges::ipv4())
+        });
+        for Decision { region, origin, .. } in by_address {
+            if self.flattener.forwarded.iter().any(|it| it.meets(region)) {
+                origin.iter().for_each(|it| self.flattener.report.differs(&it.place, DIRECT_CALLS));
+            }
+        }
         let early = self.behind_nat(early, stage)?;
         let main = self.at_hook(Hook::Filter, stage)?;
         self.combiner.restricted(self.combiner.pruned(main)?, &early)
     }
 
     fn plan_flows(&mut self) -> Result<(), ImportError> {
-        let Combiner { site, budget } = self.combiner;
+        let site = self.combiner.site;
         let dnat = self.at_hook(Hook::Dnat, Stage::First)?;
         let forwards = forwards::forwards(&dnat, site, self.flattener.report);
         self.flattener.forwarded = forwards.iter().map(|it| it.after(&it.before())).collect();
@@ -151,9 +162,8 @@ impl Planner<'_> {
         // A flow that the original redirects must not reach the destination that it has called.
         let redirected = self.except_forwards(as_filter(&dnat, Action::Drop));
         let mut guards = vec![redirected, as_filter(&snat, Action::Accept)];
-        for forward in &self.policy.forwards {
-            guards.push(forward.guard(&dnat, budget)?);
-        }
+        guards.extend(self.guards_of_forwards(&dnat)?);
+        guards.push(self.denied_hairpins(&dnat)?);
         guards.push(self.policy.nat.guard.clone());
         let late = |it: Decision| Decision { is_late: true, ..it };
         guards.push(self.filter(Stage::Later)?.into_iter().map(late).collect());
@@ -169,6 +179,34 @@ impl Planner<'_> {
         }
         self.policy.rules = self.combiner.pruned(rules)?;
         Ok(())
+    }
+
+    /// Returns a filter for each forward, and names the forwards that share one with another.
+    fn guards_of_forwards(&mut self, dnat: &[Decision]) -> Result<Vec<Vec<Decision>>, ImportError> {
+        let forwards = &self.policy.forwards;
+        let guards = forwards.iter().map(|it| it.guard(dnat, self.combiner.budget));
+        let guards: Vec<_> = guards.collect::<Result<_, _>>()?;
+        for (forward, own) in forwards.iter().zip(&guards) {
+            let takes_clients = |other: &Vec<Decision>| {
+                own.iter().filter(|it| it.accepts()).any(|clients| {
+                    let mut before = other
+                        .iter()
+                        .take_while(|it| !(it.accepts() && it.region.covers(&clients.region)));
+                    before.any(|it| !it.accepts() && it.region.meets(&clients.region))
+                })
+            };
+            let same = |it: &Vec<Decision>| {
+                it.iter().map(|it| &it.region).eq(own.iter().map(|it| &it.region))
+            };
+            if guards.iter().any(|it| !same(it) && takes_clients(it)) {
+                self.flattener.report.refuse(
+                    &forward.origin.place,
+                    "rules cannot tell two forwards to one inside port apart, so only the clients \
+                     of both pass",
+                );
+            }
+        }
+        Ok(guards)
     }
 
     /// Exempts the flows of forwards from a filter, also those of inside hosts.

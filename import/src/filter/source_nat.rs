@@ -101,7 +101,9 @@ impl SourceNat {
                 place: last.origin.place.clone(),
                 ..Origin::default()
             });
-            let denied = budget.product(&plain, &[translated])?;
+            let mut denied = budget.product(&plain, &[translated])?;
+            let hosts = site.own_addresses().not();
+            denied.retain(|it| site.forwards(&it.clone().within(Field::Source, &hosts)));
             nat.guard.extend(denied.into_iter().map(|it| Decision::new(it, Action::Drop, &origin)));
         }
         Ok(nat)

@@ -32,7 +32,7 @@ pub(in crate::cli) enum ItemCommand {
 pub(in crate::cli) enum BackendCommand {
     #[command(flatten)]
     Item(ItemCommand),
-    /// Give one no new connections; `change NAME@SERVICE weight=1` ends that
+    /// Give one no new connections by the weight 0; `change` it back to end that
     Drain(ChangeArgs),
 }
 

@@ -68,6 +68,12 @@ impl HostLink {
         Ok(serde_json::from_str(&output_of("ip", &["-json", "address"], "")?)?)
     }
 
+    pub(in crate::cli) fn mac_octets(&self) -> Fallible<[u8; 6]> {
+        let octets = self.mac.split(':').map(|it| u8::from_str_radix(it, 16).ok());
+        let octets = octets.collect::<Option<Vec<u8>>>().and_then(|it| it.try_into().ok());
+        octets.ok_or_else(|| format!("{} has no Ethernet address", self.name).into())
+    }
+
     /// Whether a node could forward on it.
     pub(super) fn is_candidate(&self) -> bool {
         self.link_type == "ether" && self.master.is_none()

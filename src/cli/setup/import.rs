@@ -73,6 +73,7 @@ pub(in crate::cli) fn run(args: &ImportArgs) -> CommandResult {
     let routes = if has_rules { complete_links(&mut options)? } else { Vec::new() };
     let mut import = nearstate_import::import(&sources, &options, &ThisHost::new())?;
     let refused = import.findings.iter().filter(|it| it.outcome == Outcome::Refused).count();
+    let other_way = if import.settings.is_empty() { "" } else { ", or add --partial" };
     if refused > 0 && !args.partial {
         import.settings.clear();
     }
@@ -91,7 +92,7 @@ pub(in crate::cli) fn run(args: &ImportArgs) -> CommandResult {
     }
     if refused > 0 && !args.partial {
         return Err(format!(
-            "settings cannot express {}: change the files, or add --partial",
+            "settings cannot express {}: change the files{other_way}",
             counted(refused, "statement")
         )
         .into());

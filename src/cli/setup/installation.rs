@@ -118,6 +118,20 @@ pub(super) fn interfaces_of(node: &NodeConfig) -> BTreeSet<String> {
 }
 
 impl Installation {
+    pub(super) fn check_interfaces<'a>(
+        &self,
+        mut names: impl Iterator<Item = &'a String>,
+    ) -> Fallible<()> {
+        let links = HostLink::all()?;
+        match names.find(|name| self.starts && links.iter().all(|it| it.name != **name)) {
+            Some(name) => Err(format!(
+                "this host has no interface {name}: name its own with --inside and --outside"
+            )
+            .into()),
+            None => Ok(()),
+        }
+    }
+
     /// Writes the configuration beside the other files, and keeps all if a node can use them.
     pub(super) fn write(&self, mut files: NewFiles, text: &str) -> Fallible<NodeConfig> {
         files.add(&self.config, text.as_bytes())?;
@@ -127,16 +141,7 @@ impl Installation {
             format!("nothing was written: {}", std::error::Error::source(&it).unwrap_or(&it))
         })?;
         let node = read.node.on_this_host()?;
-        let links = HostLink::all()?;
-        if let Some(name) = interfaces_of(&node)
-            .iter()
-            .find(|name| self.starts && links.iter().all(|it| it.name != **name))
-        {
-            return Err(format!(
-                "this host has no interface {name}: name its own with --inside and --outside"
-            )
-            .into());
-        }
+        self.check_interfaces(interfaces_of(&node).iter())?;
         refuse_existing(&self.state.join(format!("{}.{}.disk", node.cluster, node.name)))?;
         for address in
             node.api.iter().map(|it| it.listen).chain([node.listen]).filter(|_| self.starts)

@@ -115,6 +115,8 @@ pub(super) async fn print_invitation(
 
 pub(in crate::cli) async fn run(args: &JoinArgs) -> CommandResult {
     let mut installation = args.install.prepare()?;
+    // Before the token is used.
+    installation.check_interfaces(args.inside.iter().chain(&args.outside))?;
     let asking = async {
         let stream = TcpStream::connect(&args.server).await.map_err(|it| {
             format!("{} cannot be reached: {it}; check the address and the way there", args.server)

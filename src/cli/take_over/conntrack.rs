@@ -60,7 +60,11 @@ pub(super) struct Tracked {
 
 pub(super) struct Conntrack(OwnedFd);
 
-fn within(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
+pub(super) fn open_netfilter() -> io::Result<OwnedFd> {
+    Ok(socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, Some(NETFILTER))?)
+}
+
+pub(super) fn within(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
     attributes(bytes).find(|(kind, _)| *kind == wanted).map(|(_, value)| value)
 }
 
@@ -134,12 +138,7 @@ fn without_window_checks(state: Option<u8>) -> Vec<u8> {
 
 impl Conntrack {
     pub(super) fn open() -> io::Result<Self> {
-        Ok(Self(socket_with(
-            AddressFamily::NETLINK,
-            SocketType::RAW,
-            SocketFlags::CLOEXEC,
-            Some(NETFILTER),
-        )?))
+        open_netfilter().map(Self)
     }
 
     pub(super) fn open_flows(&self) -> Result<Vec<Tracked>, String> {

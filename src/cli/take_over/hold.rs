@@ -3,6 +3,7 @@
 //! The gateway keeps its addresses, routes and entries, and still forwards its open flows with the
 //! same ports as the cluster. So these never pause, and two tables of nftables are all to undo.
 
+use super::relay::GROUP;
 use crate::cli::setup::Fallible;
 use crate::cli::setup::host::{HostLink, joined, output_of};
 use nearstate_nf_node::Frame;
@@ -52,7 +53,8 @@ impl OldGateway {
         if !output_of("nft", &["list", "tables"], "")?.contains(TABLE) {
             return Ok(None);
         }
-        let listing = output_of("nft", &["list", "table", "inet", TABLE], "")?;
+        let list = |set| output_of("nft", &["list", "set", "inet", TABLE, set], "");
+        let listing = list("v4")? + &list("v6")?;
         let addresses = listing.split([' ', ',', '\t', '\n']).filter_map(|it| it.parse().ok());
         Self::beside(&Vec::from_iter(addresses)).map(Some)
     }
@@ -111,13 +113,41 @@ impl OldGateway {
         )
     }
 
+    /// Returns the rules that give the relay its packets, after conntrack and before the NAT.
+    fn logging(&self) -> String {
+        let log = format!("log group {GROUP} queue-threshold 1");
+        let own = self.links.iter().flat_map(|it| it.addresses()).map(|it| it.addr());
+        let staying = own
+            .filter(|it| !self.moved.contains(it))
+            .map(|it| format!("{} daddr {it} accept", if it.is_ipv4() { "ip" } else { "ip6" }));
+        format!(
+            "table inet {TABLE} {{ chain relay {{
+                type filter hook prerouting priority -190;
+                ip6 saddr @v6 icmpv6 type nd-neighbor-advert {log} prefix \"node\"
+                {}
+                iif @links meta pkttype host ct state new ct status & confirmed == 0 {log}
+            }}; }}
+            table arp {TABLE} {{ chain relay {{
+                type filter hook input priority 0;
+                arp saddr ip @v4 arp daddr ip @v4 {log} prefix \"node\"
+            }}; }}\n",
+            joined(staying, "\n")
+        )
+    }
+
     /// Checks that the kernel would take the hold.
     pub(super) fn check(&self) -> Fallible<()> {
         output_of("nft", &["--check", "-f", "-"], &self.script(Some(LEASE))).map(drop)
     }
 
-    pub(super) fn hold(&self, lease: Option<Duration>) -> Fallible<()> {
-        nft(&self.script(lease))
+    /// Begins a hold that ends after [`LEASE`]. Not each kernel has the log.
+    pub(super) fn hold(&self) -> Fallible<()> {
+        let script = self.script(Some(LEASE));
+        nft(&(script.clone() + &self.logging())).or_else(|_| nft(&script))
+    }
+
+    pub(super) fn hold_for_good(&self) -> Fallible<()> {
+        nft(&self.script(None))
     }
 
     /// Draws the known flows back, while others still wait. `release` repeats it, and reports.
@@ -143,12 +173,11 @@ impl OldGateway {
     }
 
     fn announce(&self, link: &HostLink) -> Fallible<()> {
-        let mac: Vec<u8> =
-            link.mac.split(':').map(|it| u8::from_str_radix(it, 16)).collect::<Result<_, _>>()?;
+        let mac = MacAddress(link.mac_octets()?);
         let socket = Interface::find(&link.name)?.packet_socket()?;
         for address in self.moved.iter().filter(|it| link.has(**it)) {
             let mut frame = Frame::new();
-            write_announcement(&mut frame, MacAddress(mac[..].try_into()?), &(*address).into());
+            write_announcement(&mut frame, mac, &(*address).into());
             send(&socket, frame.as_slice(), SendFlags::empty())?;
         }
         Ok(())

@@ -8,6 +8,7 @@ mod back;
 mod conntrack;
 mod copier;
 mod hold;
+mod relay;
 mod silence;
 
 use super::report_text::success_if;
@@ -21,6 +22,7 @@ use hold::{LEASE, OldGateway};
 use nearstate_control::ClusterClient;
 use nearstate_nf_node::service::take_over::{FlowOrder, TakeOverQuestion};
 use nearstate_text::counted;
+use relay::{Relay, Relayed};
 use std::net::{IpAddr, UdpSocket};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
@@ -174,7 +176,7 @@ async fn guard(client: &ClusterClient) -> CommandResult {
     let Some(gateway) = OldGateway::held()? else { return Ok(ExitCode::FAILURE) };
     let settled = tokio::time::timeout(LEASE / 3, silence::settle(client)).await;
     if matches!(settled, Ok(Ok(false))) && !gateway.moved.is_empty() {
-        return gateway.hold(None).map(|()| ExitCode::SUCCESS);
+        return gateway.hold_for_good().map(|()| ExitCode::SUCCESS);
     }
     gateway.release()?;
     match settled {
@@ -225,8 +227,11 @@ impl TakeOverArgs {
             }
         }
         self.accept(&copier)?;
+        let relay = Relay::start(gateway).inspect_err(|error| {
+            eprintln!("warning: new flows will have to repeat their first packets: {error}");
+        });
         let began = Instant::now();
-        gateway.hold(Some(LEASE))?;
+        gateway.hold()?;
         self.say("holding new flows");
         let last = tokio::time::timeout(LEASE / 3, copier.round()).await;
         last.map_err(|_| "the last flows take too long to copy: try again with less traffic")??;
@@ -235,6 +240,15 @@ impl TakeOverArgs {
         let ended = tokio::time::timeout(LEASE / 6, silence::end(client, revision)).await;
         ended.map_err(|_| "the cluster does not answer in time")??;
         self.say(&format!("the nodes speak, {} ms after the hold", began.elapsed().as_millis()));
+        match relay.map(Relay::finish) {
+            Ok(Some(Relayed { held, sent })) => {
+                self.say(&format!("{sent} of {} sent to the nodes", counted(held, "held packet")));
+            }
+            Ok(None) => eprintln!(
+                "warning: this host has not heard the nodes on each link: check the traffic now"
+            ),
+            Err(_) => {}
+        }
         Ok(copier.comparison())
     }
 }

@@ -37,7 +37,7 @@ for at, packet in json.load(open('packets')):
 const NAT: &str = "table ip nat {
     chain in { type nat hook prerouting priority -100;
         iifname wan tcp dport 1-9 dnat to 10.9.1.20
-        iifname wan udp dport 12 dnat to 10.9.2.21:30
+        ip daddr 10.9.0.99 udp dport 10-19 dnat to 10.9.2.21:30
     }
     chain out { type nat hook postrouting priority 100; oifname wan masquerade; }
 }\n";
@@ -100,7 +100,7 @@ fn frames(has_nat: bool, dice: &mut Dice) -> Vec<(usize, Vec<u8>)> {
         let from = dice.below(3);
         let links = [from, (from + 1 + dice.below(2)) % 3];
         let [client, mut server] = links.map(|it| address(is_v6, it, 16 + dice.below(16)));
-        if has_nat && from == 0 && !is_v6 {
+        if has_nat && !is_v6 && (from == 0 || from == 1 && port % 2 == 0) {
             server = address(false, 0, 99);
         }
         let server = Endpoint::new(server.parse().unwrap(), 1 + dice.below(40) as u16);
@@ -137,7 +137,11 @@ fn compare(seed: u64) -> usize {
         for ((link, frame), passes) in frames.iter().zip(verdicts.lines()) {
             let side = if *link == 0 { Side::Outside } else { Side::Inside };
             let fate = cluster.send(dice.below(TestCluster::NODES), side, frame);
-            let is_same = matches!(fate, Fate::Left(..)) == (passes == "True");
+            // A hairpin needs the rules to and from the outside too.
+            let is_hairpin = *link != 0
+                && parse(frame).unwrap().tuple.destination.ipv4() == Some([10, 9, 0, 99].into());
+            let has_left = matches!(fate, Fate::Left(..));
+            let is_same = has_left == (passes == "True") || is_hairpin && !has_left;
             assert!(is_same, "{rules}{settings}seed {seed}, {form}: {fate:?} {:?}", parse(frame));
         }
     }

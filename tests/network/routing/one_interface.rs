@@ -146,7 +146,8 @@ fn nginx_learns_each_client_and_connections_survive_the_active_host() {
     };
     let streams = [1, 1, 1, 1, 1, 1, 2, 2].map(|port| connect(&site, port));
     site.until_status(|nodes| {
-        streams.iter().cycle().take(100).for_each(ask_nginx);
+        // Only at its owner does such a flow reach the kernel, and the active host may own none.
+        streams.iter().chain([&connect(&site, 1)]).cycle().take(200).for_each(ask_nginx);
         let most = |name: &str| nodes.iter().filter_map(|it| it["counters"][name].as_u64()).max();
         most("kernel_packets") > Some(100)
     });

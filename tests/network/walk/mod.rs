@@ -95,3 +95,11 @@ fn a_move_from_haproxy_serves_clients() {
 fn wrong_tokens_change_nothing_and_the_everyday_commands_work() {
     play("new_gateway");
 }
+
+#[test]
+#[ignore = "long: .ci/long programs"]
+fn init_starts_the_unit_and_the_gateway_returns_after_a_loss_of_power() {
+    if can_use(&["systemctl", "nsenter", "pgrep"]) {
+        play("under_systemd");
+    }
+}

@@ -102,7 +102,8 @@ from_nftables() {
   on n1 'nearstate config undo'
   on old "$(block take-over 3)"
   for step in 4 5 4; do
-    on old "$(block take-over $step)"
+        on old "$(block take-over $step)" | tee said
+    test $step = 5 || grep -Eq '^([0-9]+) of \1 held' said
     all_answer
   done
   ip link delete old-eth1
@@ -165,6 +166,60 @@ new_gateway() {
   on n3 'nearstate forward change web inside=10.0.0.7:7000 from=192.0.2.1'
   test "$(calls server 192.0.2.2 443)" = '192.0.2.1 10.0.0.7'
   test "$(calls client 192.0.2.1 7000)" = '192.0.2.2 192.0.2.1'
+  on n3 'nearstate forward add high external=8080 inside=10.0.0.7:7000 from=192.0.2.1'
+  calls server 192.0.2.2 8080
+  kill -KILL "$(ip netns pids n1)"
+  on n2 'nearstate forward change high external=9090 --confirm-within 5m'
+  calls server 192.0.2.2 9090
+  on n3 'nearstate config rollback'
+  calls server 192.0.2.2 8080
+
+}
+
+# Becomes the systemd of n1. It knows only the unit, and changes nothing outside its namespaces.
+boot() {
+  for directory in /etc /usr/local/bin; do
+    mkdir -p "upper$directory" "work$directory"
+    mount -t overlay none -o "lowerdir=$directory,upperdir=upper$directory,workdir=work$directory" $directory
+  done
+  ln -sf "$(command -v nearstate)" /usr/local/bin/
+  mount --bind units /etc/systemd/system
+  mount --bind -o ro /proc/sys /proc/sys
+  mount -t cgroup2 none /sys/fs/cgroup
+  test ! -e /dev/console || mount --bind /dev/null /dev/console
+  mount -t tmpfs none /run
+  exec env -i container=other SYSTEMD_UNIT_PATH=/etc/systemd/system SYSTEMD_GENERATOR_PATH=/none \
+    /lib/systemd/systemd --unit multi-user.target --log-target null --default-standard-output null
+}
+
+# Starts n1, and leaves the number of its first process in `first`.
+power_on() {
+  export -f boot
+  on n1 "echo 0 >$group/cgroup.procs; exec unshare -Cfimpu --mount-proc bash -ec boot" || true &
+  until first=$(pgrep -x systemd) && nsenter -at "$first" systemctl is-system-running; do sleep 0.1; done
+}
+
+power_off() {
+  kill -KILL "$first"
+  wait $!
+}
+
+under_systemd() {
+  mkdir units groups
+  cp "$here/../../../packaging/nearstate.service" units
+  for target in sysinit basic multi-user; do echo '[Unit]' >units/$target.target; done
+  mount -t cgroup2 none groups
+  group=$(mktemp -dp "groups$(sed -n 's/^0:://p' /proc/self/cgroup)")
+  trap 'power_off; find "$group" -type d -delete' EXIT
+  power_on
+  nsenter -at "$first" nearstate init nat --inside eth1=10.0.0.1/24 --outside eth2=192.0.2.2/24 \
+    --gateway 192.0.2.1 --shared-processors --flows 1000 | grep 'runs as nearstate.service'
+  nsenter -at "$first" nearstate forward add web external=443 inside=10.0.0.7:7000
+  power_off
+  rm -rf n1/shm/*
+  ip -n n1 link set eth1 down
+  power_on
+  test "$(calls server 192.0.2.2 443)" = '192.0.2.1 10.0.0.7'
 }
 
 network

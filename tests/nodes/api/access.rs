@@ -65,6 +65,19 @@ fn tokens_that_are_wrong_expired_revoked_or_too_weak_are_refused() {
 }
 
 #[test]
+fn a_repeated_put_keeps_a_token_and_another_role_replaces_it() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [Served { node: _node, client: admin }] = cluster(scratch.path());
+    let put = |role| admin.send("PUT /v1/tokens/ci", &json!({ "role": role, "lifetime_s": 3600 }));
+    let holder = |role| admin.with_token(put(role).json(201)["secret"].as_str().unwrap());
+    let first = holder("reader");
+    assert!(put("reader").json(200)["secret"].is_null());
+    assert_eq!(first.get("/v1/server")["role"], "reader");
+    assert_eq!(holder("operator").get("/v1/server")["role"], "operator");
+    first.call("GET /v1/server").assert_problem(401, "");
+}
+
+#[test]
 fn a_login_link_works_once_at_all_nodes_together() {
     let scratch = tempfile::tempdir().unwrap();
     let all: [Served; 3] = cluster(scratch.path());

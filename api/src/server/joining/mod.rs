@@ -141,8 +141,9 @@ pub(super) async fn admit(
     }
     let map = api.client().map().await?;
     let members = map.members.iter().filter(|it| it.state.is_live());
-    let invited =
-        records.under::<Invitation>(PREFIX).flat_map(|(_, it)| it.hosts).filter(|it| it.0 != host);
+    let valid = records.under::<Invitation>(PREFIX).filter(|(_, it)| it.expires_ms > now_ms());
+    let is_awaited = |name: &String| map.members.iter().all(|it| it.name != *name);
+    let invited = valid.flat_map(|(_, it)| it.hosts).filter(|it| it.0 != host && is_awaited(&it.1));
     let taken =
         Vec::from_iter(members.clone().map(|it| it.name.clone()).chain(invited.map(|it| it.1)));
     let name = free_name(name, earlier, &taken)?;
@@ -173,7 +174,7 @@ fn free_name(
     if let Some(name) = name.as_ref().filter(|it| taken.contains(it)) {
         return Err(Problem::new(
             ProblemKind::Conflict,
-            format_args!("another node has the name {name}: choose another"),
+            format_args!("a member has the name {name}: choose another, or `nearstate forget` it"),
         ));
     }
     let numbered = (1..=taken.len() + 1).map(|it| format!("n{it}"));

@@ -4,7 +4,8 @@
 //! owns the system shard does the rest, in this order:
 //!
 //! 1. It waits until all members process packets by the newest settings. They then know the new
-//!    addresses, whichever node an answer to one of them reaches.
+//!    addresses, whichever node an answer to one of them reaches. If only forwards change, it
+//!    leaves out suspected members, which get no packets.
 //! 2. It orders the new pools in all shards. From then on hosts get ports of new addresses, and
 //!    none of closing ones.
 //! 3. It counts the mappings of closing addresses, and looks for mappings with the port of a new
@@ -20,6 +21,7 @@ use super::port_passing;
 use crate::config::address_plan::{AddressPlan, Addresses, addresses_of};
 use crate::config::port_tables::{Drained, PortTables};
 use crate::config::static_mapping::StaticConfig;
+use crate::service::messages::nat::known_ports;
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::cluster::Cluster;
 use crate::service::state::cluster_shape::ClusterShape;
@@ -28,11 +30,11 @@ use crate::service::state::node_state::NodeState;
 use crate::service::state::unpooled_mappings;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use core::time::Duration;
-use nearstate_placement::Map;
 use nearstate_placement::messages::questions::{
     Answer, ClosingMappings, PortsLeft, Question, RESERVED_PORTS_TOLD_MAX,
 };
 use nearstate_placement::system::settings::{Settings, SettingsCommand, SettingsReply};
+use nearstate_placement::{Map, MemberState};
 use nearstate_store::host::clock::{boot_now, wall_ms};
 use nearstate_store::host::world;
 use nearstate_store::pools::port_class;
@@ -173,10 +175,18 @@ fn drain_pause(settings: &Settings) -> Duration {
 
 /// Checks that all members decide by these settings.
 async fn check_members(state: &NodeState, settings: &Settings) -> Result<(), Refusal> {
-    let members = ask_levels(state, &state.cluster.view.map()).await;
+    let mut map = Map::clone(&state.cluster.view.map());
+    let are_known = known_ports::are_known(&settings.address_plan, &state.cluster.view.records());
+    map.members.retain(|member| !are_known || member.state != MemberState::Suspected);
+    let members = ask_levels(state, &map).await;
     if let Some(late) = members.iter().find(|member| member.settings < settings.number()) {
         let reason = format!("{} does not decide by the newest settings", late.member);
         return Err(Refusal::for_now(reason));
+    }
+    if !are_known {
+        // Without the record, the next forward merely waits for all members.
+        let _ =
+            state.cluster.change_records(&known_ports::confirmation(&settings.address_plan)).await;
     }
     Ok(())
 }

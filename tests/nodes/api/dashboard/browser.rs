@@ -4,6 +4,7 @@ use super::chromium::Chromium;
 use super::demo::{Demo, NOTE, PAGES};
 use super::tenants::{TENANT_PAGES, link};
 use crate::api::tenants::Site;
+use crate::api::{cluster, output};
 use rustix::process::{Signal, kill_process};
 use serde_json::json;
 
@@ -132,6 +133,10 @@ fn each_form_adds_and_removes_its_item() {
         assert_eq!(site.admin.get(&format!("/v1{path}/{name}"))["name"], name);
     }
     pages_fit_each_screen_and_theme(tab, &url, &FORMS.map(|[path, ..]| path));
+    tab.open(&format!("{url}/items/backends"));
+    ["b@shop", "Drain…", "Apply"].into_iter().for_each(|it| tab.choose(it));
+    tab.wait_for("!document.querySelector('[name=reviewed]')");
+    assert_eq!(site.admin.get("/v1/items/backends/b@shop")["keys"]["weight"], 0);
     for [path, name, _] in FORMS[1..].iter().rev() {
         tab.open(&format!("{url}{path}"));
         [name, "Remove…", "Apply"].into_iter().for_each(|it| tab.choose(it));
@@ -144,6 +149,30 @@ fn each_form_adds_and_removes_its_item() {
     tab.choose("Log out");
     fill(tab, &format!("token={}", secret.as_str().unwrap()), "Log in");
     tab.sees("Log out");
+}
+
+#[test]
+#[ignore = "long: .ci/long browser"]
+fn a_session_goes_on_at_another_node() {
+    if !nearstate_test_needs::programs(&["chromium"]) {
+        return;
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    let [_first, second, third] = cluster(scratch.path());
+    let tab = &mut Chromium::start();
+    tab.open(&output(
+        &third.node,
+        &format!("login --name ann --url http://{}", third.client.address),
+    ));
+    tab.choose("Open the dashboard");
+    tab.sees("Log out");
+    drop(third);
+    tab.sees("This server does not answer");
+    tab.choose("Go on at n2");
+    tab.choose("Open the dashboard");
+    tab.sees("Log out");
+    tab.sees("ann");
+    assert_eq!(tab.value("location.host"), second.client.address);
 }
 
 /// Types `FIELD=TEXT;…` into a form, and uses its button.

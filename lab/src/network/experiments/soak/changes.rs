@@ -1,6 +1,6 @@
 //! What an operator does to the running cluster. No change may cost a request or a connection.
 //!
-//! Most changes only send the settings of the next [`Variant`](settings::Variant), in which the
+//! Some changes only send the settings of the next [`Variant`](settings::Variant), in which the
 //! features look up how often a change has run.
 
 use super::features::{self, BLOCKED_HOST, GUESTS, LISTED_HOST};
@@ -41,7 +41,7 @@ pub(super) struct Change {
 pub(super) type Action = fn(&mut Runner<'_>, Target) -> Result<String, LabError>;
 
 pub(super) const CHANGES: &[Change] = &[
-    Change { name: "rule", needs_all_nodes: false, run: apply_settings },
+    Change { name: "rule", needs_all_nodes: false, run: change_rule },
     Change { name: "set", needs_all_nodes: false, run: change_set },
     Change { name: "backends", needs_all_nodes: false, run: apply_settings },
     Change { name: "addresses", needs_all_nodes: true, run: apply_settings },
@@ -60,6 +60,12 @@ fn apply_settings(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError
     Ok("the new settings are in force".to_owned())
 }
 
+fn change_rule(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
+    let action = settings::action(runner.variant.denies_by("rule"));
+    let words = format!("rule change changing {action} out udp port 7102");
+    runner.operator.run(&words).map(|_| words)
+}
+
 fn change_set(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
     let verb = if runner.variant.denies_by("set") { "add" } else { "remove" };
     let words = format!("sets {verb} listed {LISTED_HOST}");
@@ -68,6 +74,8 @@ fn change_set(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
 
 fn change_tenants(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
     runner.operator.apply("tenant", &features::tenant(&runner.variant))?;
+    runner.operator.run("rule add no-mail deny out tcp port 25 --tenant shop")?;
+    runner.operator.run("rule remove no-mail --tenant shop")?;
     if runner.variant.count("tenants").is_multiple_of(2) {
         runner.operator.run("tenant remove guests")?;
         return Ok("changed one tenant, and removed another".to_owned());

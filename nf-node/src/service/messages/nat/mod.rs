@@ -2,5 +2,6 @@
 
 pub mod adoption;
 pub(crate) mod drained_ports;
+pub mod known_ports;
 pub(crate) mod mapping_filter;
 pub mod take_over;

@@ -1,0 +1,102 @@
+//! Denies the calls of forwards by inside hosts, unless the original passes them.
+//!
+//! A node sees such a flow go to the outside and come from there. So the original's rules between
+//! the two inside zones would never meet it.
+
+use super::Planner;
+use super::decisions::{Decision, narrowed};
+use super::forwards::Forward;
+use super::program::{Action, Hook, Origin, Stage};
+use super::ranges::Ranges;
+use super::region::{Budget, Field, Region};
+use super::site::OUTSIDE;
+use crate::ImportError;
+use std::rc::Rc;
+
+/// Returns those of some flows that a list gives an action.
+fn taken(
+    list: &[Decision],
+    action: Action,
+    flows: &[Region],
+    budget: &Budget,
+) -> Result<Vec<Region>, ImportError> {
+    let mut all = Vec::new();
+    for region in flows {
+        let mut left = vec![region.clone()];
+        for decision in narrowed(list, region, budget)? {
+            if decision.action == action {
+                all.extend(budget.product(&left, core::slice::from_ref(&decision.region))?);
+            }
+            budget.subtract(&mut left, &decision.region)?;
+        }
+    }
+    Ok(all)
+}
+
+fn from_inside(flows: Region) -> Region {
+    flows.with(Field::FromZone, Ranges::of([OUTSIDE]).not())
+}
+
+impl Planner<'_> {
+    pub(super) fn denied_hairpins(
+        &mut self,
+        dnat: &[Decision],
+    ) -> Result<Vec<Decision>, ImportError> {
+        let forwards = self.policy.forwards.clone();
+        let budget = self.combiner.budget;
+        let mut denied = vec![
+            from_inside(Region::of_family(&Ranges::ipv4()))
+                .with(Field::Destination, Ranges::of(forwards.iter().map(|it| it.external))),
+        ];
+        let mut filters = Vec::new();
+        for forward in &forwards {
+            let calls = taken(dnat, forward.action, &[from_inside(forward.before())], budget)?;
+            if filters.is_empty() && !calls.is_empty() {
+                filters = self.filters_of_hairpins()?;
+            }
+            denied = budget.difference(denied, &self.passed(forward, &calls, &filters)?)?;
+        }
+        let origin = Rc::new(Origin {
+            name: "no-hairpin".to_owned(),
+            comments: vec!["The old gateway passes no such call of a forward.".to_owned()],
+            ..Origin::default()
+        });
+        let denied = denied.into_iter().map(|it| it.with(Field::ToZone, Ranges::of([OUTSIDE])));
+        let denied = denied.filter(|it| self.combiner.site.forwards(it));
+        Ok(denied.map(|it| Decision::new(it, Action::Drop, &origin)).collect())
+    }
+
+    /// Returns the original's decisions on each kind of packet of translated flows from inside.
+    fn filters_of_hairpins(&mut self) -> Result<Vec<Vec<Decision>>, ImportError> {
+        let inside = self.flattener.forwarded.iter().cloned().map(from_inside).collect();
+        let outside = std::mem::replace(&mut self.flattener.forwarded, inside);
+        let [first, later, answer] =
+            [Stage::First, Stage::Later, Stage::Answer].map(|it| self.at_hook(Hook::Filter, it));
+        self.flattener.forwarded = outside;
+        Ok(vec![first?, later?, answer?.iter().map(|it| it.at(it.region.reversed())).collect()])
+    }
+
+    /// Returns the calls that all filters pass. Those from the server's own zone meet no filter.
+    fn passed(
+        &self,
+        forward: &Forward,
+        calls: &[Region],
+        filters: &[Vec<Decision>],
+    ) -> Result<Vec<Region>, ImportError> {
+        let budget = self.combiner.budget;
+        let zones = (0..).zip(&self.combiner.site.zones);
+        let zone = Ranges::of(zones.filter(|it| it.1.addresses.has(forward.inside)).map(|it| it.0));
+        let mut flows = Vec::from_iter(
+            calls.iter().map(|it| forward.after(it).with(Field::ToZone, zone.clone())),
+        );
+        for filter in filters {
+            flows = taken(filter, Action::Accept, &flows, budget)?;
+        }
+        let near = budget.product(calls, &[Region::of(Field::FromZone, &zone)])?;
+        Ok(flows
+            .iter()
+            .map(|it| forward.called(it).ignoring(&[Field::ToZone]))
+            .chain(near)
+            .collect())
+    }
+}
