@@ -202,10 +202,13 @@ fn a_change_of_addresses_names_the_member_that_it_waits_for() {
     first.map_with(Epoch(0), |map| {
         map.shards.iter().all(|shard| shard.owner.is_some_and(|(owner, _)| owner != third.id))
     });
-    let added = first.printed("forward add web external=198.19.0.1:8080 inside=10.0.0.5");
-    assert!(!added.contains("wait for n3"), "{added}");
-    wait_for_pools(&first, |pools| is_empty(&pools["waiting_forwards"]));
-    first.output("forward remove web");
+    // A forward begins without the member, also again. Its port is freed only with all.
+    for _ in 0..2 {
+        first.output("forward add web external=198.19.0.1:8080 inside=10.0.0.5");
+        wait_for_pools(&first, |pools| is_empty(&pools["waiting_forwards"]));
+        first.output("forward remove web");
+        assert!(first.printed("nat pools --interval 0").contains("waits for n3"));
+    }
     edit(&first, &file, OLD, NEW);
     let applied = first.printed(&format!("config apply {}", file.display()));
     assert!(applied.contains("external addresses waits for n3"), "{applied}");

@@ -6,7 +6,6 @@ use crate::numbers;
 use crate::store::requests::{OwnedShard, flow_shards};
 use nearstate_nf_node::config::address_plan::AddressPlan;
 use nearstate_nf_node::config::tenant::Tenant;
-use nearstate_nf_node::service::known_ports;
 use nearstate_placement::Map;
 use nearstate_placement::messages::questions::{Answer, Question};
 use nearstate_placement::messages::store_api::{HeldPool, HeldPools};
@@ -18,6 +17,9 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use utoipa::ToSchema;
+
+/// Within this time shards get pools that need not wait for a silent member.
+const ORDER_TIME: Duration = Duration::from_millis(500);
 
 /// The use of all pools.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, ToSchema)]
@@ -266,16 +268,12 @@ impl ClusterClient {
     /// Returns the silent members if a shard lacks the newest pools. Shards get them only when all
     /// members know the addresses.
     pub(crate) async fn addresses_wait_for(&self) -> Vec<String> {
-        let find = async {
-            let plan = self.plan_text().await?;
-            let wanted = AddressPlan::from_text(&plan).ok().filter(|it| it.version > 0)?.version;
+        let find = async || {
+            let wanted = self.address_plan().await.filter(|plan| plan.version > 0)?.version;
             let members = self.levels(&Question::Levels {}).await.ok()?.members;
             let silent = members.into_iter().filter(|it| it.level.is_none());
             let silent: Vec<String> = silent.map(|it| it.member).collect();
             let map = self.map().await.ok().filter(|_| !silent.is_empty())?;
-            if self.records().await.is_ok_and(|it| known_ports::are_known(&plan, &it)) {
-                return None;
-            }
             for member in map.alive().filter(|it| !silent.contains(&it.label())).collect::<Vec<_>>()
             {
                 let Ok(report) = self.status_of(To::member(member)).await else { continue };
@@ -289,7 +287,11 @@ impl ClusterClient {
             }
             None
         };
-        find.await.unwrap_or_default()
+        if find().await.is_none() {
+            return Vec::new();
+        }
+        tokio::time::sleep(ORDER_TIME).await;
+        find().await.unwrap_or_default()
     }
 
     async fn measure(&self, map: &Map) -> Measurement {
@@ -298,13 +300,9 @@ impl ClusterClient {
 
     /// Asks how the NAT's addresses are changing. Release 0.1.0 does not know the question.
     pub(crate) async fn address_plan(&self) -> Option<AddressPlan> {
-        AddressPlan::from_text(&self.plan_text().await?).ok()
-    }
-
-    async fn plan_text(&self) -> Option<String> {
         let question = Question::Settings { newer_than: (0, 0), wait_ms: 0 };
         match self.send(To::Any, &question).await.ok()?.answer {
-            Answer::Settings(settings) => Some(settings.address_plan),
+            Answer::Settings(settings) => AddressPlan::from_text(&settings.address_plan).ok(),
             _ => None,
         }
     }

@@ -287,6 +287,7 @@ impl Balancer<'_> {
                         "idle connections last at least that long, by `tcp_established_s`",
                     );
                 }
+                ["tcp-request", "connection" | "session", ..] if !is_front => {}
                 _ if clients.read(line).is_some() => {}
                 ["acl", ..] => report.apart(place, "an ACL acts only through its rules"),
                 _ if pool.read(line, if is_front { &mut unused } else { &mut *report }) => {}

@@ -53,7 +53,7 @@ pub use messages::feedback::{
 };
 pub use messages::file_transfer::{FileMessage, FilePart, PartialFile};
 pub use messages::nat::drained_ports::recode_drained_ports;
-pub use messages::nat::{adoption, known_ports, take_over};
+pub use messages::nat::{adoption, take_over};
 pub use messages::node_steering::{NodeSteering, SteeringQuestion};
 pub use messages::routing_log::recode_routing_message;
 pub use messages::tenants::{

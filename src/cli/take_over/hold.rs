@@ -114,24 +114,20 @@ impl OldGateway {
     }
 
     /// Returns the rules that give the relay its packets, after conntrack and before the NAT.
-    fn logging(&self) -> String {
+    fn logging() -> String {
         let log = format!("log group {GROUP} queue-threshold 1");
-        let own = self.links.iter().flat_map(|it| it.addresses()).map(|it| it.addr());
-        let staying = own
-            .filter(|it| !self.moved.contains(it))
-            .map(|it| format!("{} daddr {it} accept", if it.is_ipv4() { "ip" } else { "ip6" }));
+        let new = "iif @links meta pkttype host ct state new ct status & confirmed == 0";
         format!(
             "table inet {TABLE} {{ chain relay {{
                 type filter hook prerouting priority -190;
                 ip6 saddr @v6 icmpv6 type nd-neighbor-advert {log} prefix \"node\"
-                {}
-                iif @links meta pkttype host ct state new ct status & confirmed == 0 {log}
+                {new} ip daddr @v4 {log}
+                {new} fib daddr type unicast fib daddr oif @links {log}
             }}; }}
             table arp {TABLE} {{ chain relay {{
                 type filter hook input priority 0;
                 arp saddr ip @v4 arp daddr ip @v4 {log} prefix \"node\"
-            }}; }}\n",
-            joined(staying, "\n")
+            }}; }}\n"
         )
     }
 
@@ -143,7 +139,7 @@ impl OldGateway {
     /// Begins a hold that ends after [`LEASE`]. Not each kernel has the log.
     pub(super) fn hold(&self) -> Fallible<()> {
         let script = self.script(Some(LEASE));
-        nft(&(script.clone() + &self.logging())).or_else(|_| nft(&script))
+        nft(&(script.clone() + &Self::logging())).or_else(|_| nft(&script))
     }
 
     pub(super) fn hold_for_good(&self) -> Fallible<()> {

@@ -91,7 +91,9 @@ impl Links {
         loop {
             match recv(log, &mut datagram[..], RecvFlags::empty()) {
                 Ok((length, _)) => drop(self.note(&datagram[..length])),
-                Err(Errno::NOBUFS | Errno::INTR) => continue,
+                // At least one packet has found no room.
+                Err(Errno::NOBUFS) => self.counts.held += 1,
+                Err(Errno::INTR) => {}
                 Err(_) => return,
             }
             // Before that, an answer would come to this host.
@@ -111,7 +113,8 @@ impl Relay {
         let log = open_netfilter()?;
         let body = [&[0, 0], &GROUP.to_be_bytes(), &attribute(COMMAND, &[BIND])[..]].concat();
         ask_on(&log, &message(MESSAGE_CONFIG, libc::NLM_F_ACK, &body), |_| None::<()>)?;
-        sockopt::set_socket_recv_buffer_size(&log, HELD_BYTES_MAX)?;
+        sockopt::set_socket_recv_buffer_size_force(&log, HELD_BYTES_MAX)
+            .or_else(|_| sockopt::set_socket_recv_buffer_size(&log, HELD_BYTES_MAX))?;
         let mut links = Links::default();
         for link in gateway.moved_links().filter(|it| it.name != "lo") {
             let socket = Interface::find(&link.name)?.packet_socket()?;

@@ -26,7 +26,7 @@ pub(super) fn report(state: &NodeState, counts: &NodeCounts) -> StatusReport {
     if cluster.preferences().drained.contains(&profile.name) {
         counters.push(("drained".to_owned(), 1));
     }
-    counters.extend(pools_version(state).map(|version| ("pools_version".to_owned(), version)));
+    counters.extend(state.pools_version().map(|version| ("pools_version".to_owned(), version)));
     counters.extend(replica_leases(state).map(|name| (name, 1)));
     // A report has room for fewer counters than a router has gateways. So these come last.
     counters.sort_by_key(|(name, _)| name.starts_with("next_hop_silent:"));
@@ -49,14 +49,6 @@ fn replica_leases(state: &NodeState) -> impl Iterator<Item = String> {
         leases if leases.is_refused => Some(format!("replica_lease_refused:{}", shard.0)),
         leases => leases.is_held.then(|| format!("replica_lease_held:{}", shard.0)),
     })
-}
-
-/// Returns the oldest version of the pools in this node's replicas, if pools have ever changed.
-fn pools_version(state: &NodeState) -> Option<u64> {
-    let has_plan = !state.cluster.view.settings().address_plan.is_empty();
-    let store = state.cluster.store().filter(|_| has_plan)?;
-    let shards = state.tables.shards().filter(|it| *it != ShardId::SYSTEM && store.has_part(*it));
-    shards.filter_map(|shard| store.pools_version(shard)).min()
 }
 
 /// Returns the status of all replicas of this node.

@@ -4,8 +4,8 @@
 //! owns the system shard does the rest, in this order:
 //!
 //! 1. It waits until all members process packets by the newest settings. They then know the new
-//!    addresses, whichever node an answer to one of them reaches. If only forwards change, it
-//!    leaves out suspected members, which get no packets.
+//!    addresses, whichever node an answer to one of them reaches. A change that only reserves ports
+//!    need not wait.
 //! 2. It orders the new pools in all shards. From then on hosts get ports of new addresses, and
 //!    none of closing ones.
 //! 3. It counts the mappings of closing addresses, and looks for mappings with the port of a new
@@ -17,11 +17,11 @@
 //! Each step can be repeated, so another node can continue at any time.
 
 use super::cluster_level::ask_levels;
+use super::ordered_pools::PoolOrder;
 use super::port_passing;
 use crate::config::address_plan::{AddressPlan, Addresses, addresses_of};
 use crate::config::port_tables::{Drained, PortTables};
 use crate::config::static_mapping::StaticConfig;
-use crate::service::messages::nat::known_ports;
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::cluster::Cluster;
 use crate::service::state::cluster_shape::ClusterShape;
@@ -30,11 +30,11 @@ use crate::service::state::node_state::NodeState;
 use crate::service::state::unpooled_mappings;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use core::time::Duration;
+use nearstate_placement::Map;
 use nearstate_placement::messages::questions::{
     Answer, ClosingMappings, PortsLeft, Question, RESERVED_PORTS_TOLD_MAX,
 };
 use nearstate_placement::system::settings::{Settings, SettingsCommand, SettingsReply};
-use nearstate_placement::{Map, MemberState};
 use nearstate_store::host::clock::{boot_now, wall_ms};
 use nearstate_store::host::world;
 use nearstate_store::pools::port_class;
@@ -113,7 +113,11 @@ async fn keep(state: &NodeState, settings: &Arc<Settings>, done: &mut Done) -> R
         done.searched = Some(boot_now());
     }
     if done.pools < plan.version {
-        check_members(state, settings).await?;
+        let order = PoolOrder::of(state, settings.clone()).await?;
+        if !order.only_reserves() {
+            check_members(state, settings).await?;
+        }
+        order.record(state).await?;
         order_pools_by_map(&state.cluster, settings).await?;
         done.pools = plan.version;
         tracing::info!(version = plan.version, "all shards give out ports by the new addresses");
@@ -175,18 +179,10 @@ fn drain_pause(settings: &Settings) -> Duration {
 
 /// Checks that all members decide by these settings.
 async fn check_members(state: &NodeState, settings: &Settings) -> Result<(), Refusal> {
-    let mut map = Map::clone(&state.cluster.view.map());
-    let are_known = known_ports::are_known(&settings.address_plan, &state.cluster.view.records());
-    map.members.retain(|member| !are_known || member.state != MemberState::Suspected);
-    let members = ask_levels(state, &map).await;
+    let members = ask_levels(state, &state.cluster.view.map()).await;
     if let Some(late) = members.iter().find(|member| member.settings < settings.number()) {
         let reason = format!("{} does not decide by the newest settings", late.member);
         return Err(Refusal::for_now(reason));
-    }
-    if !are_known {
-        // Without the record, the next forward merely waits for all members.
-        let _ =
-            state.cluster.change_records(&known_ports::confirmation(&settings.address_plan)).await;
     }
     Ok(())
 }

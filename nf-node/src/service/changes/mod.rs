@@ -9,6 +9,7 @@ pub(crate) mod new_addresses;
 pub(crate) mod new_document;
 pub(super) mod new_functions;
 pub(crate) mod old_key;
+mod ordered_pools;
 pub(crate) mod own_domain;
 pub(crate) mod port_passing;
 pub(crate) mod preparation;

@@ -68,6 +68,17 @@ impl NodeState {
         self.cluster.view.records().get(SILENCE_KEY).unwrap_or(self.profile.starts_silent)
     }
 
+    /// Returns the oldest version of the pools in this node's replicas, if they ever changed.
+    pub(crate) fn pools_version(&self) -> Option<u64> {
+        let has_plan = !self.cluster.view.settings().address_plan.is_empty();
+        let store = self.cluster.store().filter(|_| has_plan)?;
+        let shards = self
+            .tables
+            .shards()
+            .filter(|it| *it != nearstate_store::ShardId::SYSTEM && store.has_part(*it));
+        shards.filter_map(|shard| store.pools_version(shard)).min()
+    }
+
     /// Tells both BGP speakers which sessions stay shut.
     pub(crate) fn apply_shut_sessions(&self) {
         let shut = SessionChoice::all_shut(&self.cluster.view.records());

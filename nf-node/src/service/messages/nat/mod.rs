@@ -2,6 +2,5 @@
 
 pub mod adoption;
 pub(crate) mod drained_ports;
-pub mod known_ports;
 pub(crate) mod mapping_filter;
 pub mod take_over;
