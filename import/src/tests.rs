@@ -160,6 +160,12 @@ fn a_forward_keeps_its_clients_or_is_refused() {
     };
     let open = "iifname wan tcp dport 443 dnat to 10.0.0.5:22";
     assert!(rules(&nat(open)).contains(&"deny out any to 192.0.2.2".to_owned()));
+    let filter = forwarding("ip saddr 10.0.0.8 ip daddr 10.0.0.5 drop\naccept");
+    let all = rules(&(nat(&open.replace("iifname wan", "ip daddr 192.0.2.2")) + &filter));
+    assert!(
+        all.iter().any(|it| it.starts_with("deny out tcp from 10.0.0.8 to 192.0.2.2")),
+        "{all:?}"
+    );
     let reflected = open.replace("wan", "lan ip daddr 192.0.2.2");
     assert_eq!(refused(&format!("{reflected}\n{open}")), [0; 0]);
     assert_eq!(refused(&format!("{open}\n{}", open.replace("443", "22 ip saddr 192.0.2.7"))), [2]);

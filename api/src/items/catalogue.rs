@@ -104,11 +104,10 @@ impl Catalogue {
             .flat_map(|kind| self.items(kind).into_iter().map(move |it| (kind, it)))
     }
 
-    /// Returns the position for a new rule. A ban also holds for forwards and services.
+    /// Returns the position for a new rule. No earlier rule overrules a ban.
     pub(super) fn place_for(&self, rule: &str) -> usize {
-        let entrances = NamedRule::is_ban(rule).then(|| self.entrances()).into_iter().flatten();
-        let own = entrances.filter_map(|(_, it)| self.rule_named(&it.name));
-        own.chain(self.rules.iter().position(|it| it.hides(rule))).min().unwrap_or(self.rules.len())
+        let is_ban = NamedRule::is_ban(rule);
+        self.rules.iter().position(|it| is_ban || it.hides(rule)).unwrap_or(self.rules.len())
     }
 
     pub(crate) fn find(&self, kind: ItemKind, name: &str) -> Option<Item> {

@@ -13,6 +13,7 @@ mod rules;
 #[cfg(test)]
 mod tests;
 mod text;
+mod warnings;
 
 pub(crate) use catalogue::Catalogue;
 pub use catalogue::Item;
@@ -38,7 +39,6 @@ use utoipa::ToSchema;
 
 /// Tries of a change while others change the same tenant.
 const TRIES_MAX: usize = 32;
-const RULES_FILE: &str = "rules_file";
 
 /// The items of one kind, in the order of the settings.
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -134,14 +134,9 @@ impl Api {
                 )?;
             }
             let new = change.apply_to(old)?;
-            let has_file = change.kind == ItemKind::Rules
-                && old.contains(RULES_FILE)
-                && !Catalogue::read(old)?.chain["firewall"][RULES_FILE].is_null();
             *lock(&preview) = ItemReport {
                 difference: unified_diff(["before", "after"], [old, &new], Some(DIFF_TIMEOUT)),
-                warnings: Vec::from_iter(has_file.then(|| {
-                    format!("the rules of `{RULES_FILE}` stay, and come last: change them there")
-                })),
+                warnings: Vec::from_iter(change.warning(old, &new)),
                 ..ItemReport::default()
             };
             Ok(new)

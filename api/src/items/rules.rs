@@ -27,7 +27,7 @@ impl NamedRule {
     /// Whether a rule shuts out certain clients.
     pub(super) fn is_ban(rule: &str) -> bool {
         let rule = rule.to_lowercase().replacen("from zone", "", 1);
-        !rule.starts_with("allow") && !rule.contains(" out ") && rule.contains(" from ")
+        !rule.starts_with("allow") && rule.contains(" from ")
     }
 
     /// Whether this rule decides on all flows that another one could match.
@@ -46,6 +46,7 @@ impl NamedRule {
 }
 
 /// The flows that a forward or a service brings to the firewall.
+#[derive(PartialEq)]
 pub(super) struct Target {
     protocol: String,
     hosts: String,

@@ -153,7 +153,7 @@ fn no_item_admits_the_clients_that_another_one_shuts_out() {
     edit(document, Forwards, Order::Add, "too | external=444 | inside=10.0.0.5:443 | from=none");
     edit(document, Forwards, Order::Change, "web | from=any");
     let rules = edit(document, Rules, Order::Add, "ban | rule=deny in any from 192.0.2.1");
-    assert!(rules[2].ends_with("ban") && rules[3].ends_with("web"), "{rules:?}");
+    assert!(rules[0].ends_with("ban"), "{rules:?}");
 }
 
 #[test]
@@ -163,4 +163,19 @@ fn rules_follow_the_name_of_their_set() {
     assert!(edit(document, Sets, Order::Change, "office | name=hq")[2].contains("from @hq to"));
     let problem = attempt(document, Sets, |_| Order::Remove, "hq").unwrap_err();
     assert!(problem.detail().ends_with("name web`"), "{problem}");
+}
+
+#[test]
+fn an_item_without_its_own_rule_warns_when_its_flows_change() {
+    let document = &mut TABLES.to_owned();
+    edit(document, Forwards, Order::Add, "a | external=80 | inside=10.0.0.5 | from=none");
+    edit(document, Forwards, Order::Add, "b | external=81 | inside=10.0.0.5");
+    let warns = |name: &str, key| {
+        let order = Order::Change(Forwards.read([key]));
+        let change = ItemChange { kind: Forwards, name: name.to_owned(), order };
+        change.warning(document, &change.apply_to(document).unwrap()).is_some()
+    };
+    let keys = [("inside", "10.0.0.6"), ("from", "192.0.2.7"), ("external", "82")];
+    assert_eq!(keys.map(|it| warns("a", it)), [true, true, false]);
+    assert_eq!(keys.map(|it| warns("b", it)), [false; 3]);
 }

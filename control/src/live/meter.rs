@@ -153,7 +153,7 @@ impl ClusterClient {
         let mut by_shard = BTreeMap::new();
         let mut no_answer = Vec::new();
         for OwnedShard { shard, .. } in flow_shards(owners.map()) {
-            match owners.ask(shard, |owner| self.readings_at(owner, shard)).await {
+            match self.readings_of(&mut owners, shard).await {
                 Some(readings) => drop(by_shard.insert(shard, readings)),
                 None => no_answer.push(shard),
             }
@@ -162,20 +162,29 @@ impl ClusterClient {
         Ok(ReadCounts { report, client: self, owners, by_shard })
     }
 
-    async fn readings_at(&self, owner: Member, shard: ShardId) -> Option<Readings> {
+    /// Repeats only a failed question, because a table takes a minute. A new owner begins anew.
+    async fn readings_of(&self, owners: &mut Owners<'_>, shard: ShardId) -> Option<Readings> {
         let mut readings = Readings::new();
-        let mut next = Some(0);
-        while let Some(from) = next {
-            let question = LiveQuestion::Meter { shard: shard.0, from };
-            let question = PacedScan(self.about_tenant(question));
-            let reply = self.send(To::member(&owner), &question).await.ok()?;
-            let StoreResponse::Scan(Some(piece)) = reply.answer else { return None };
+        let mut place = None;
+        loop {
+            let read = |owner: Member| async move {
+                let from = place.filter(|(node, _)| *node == owner.id).map_or(0, |(_, from)| from);
+                let question = LiveQuestion::Meter { shard: shard.0, from };
+                let question = PacedScan(self.about_tenant(question));
+                let reply = self.send(To::member(&owner), &question).await.ok()?;
+                let StoreResponse::Scan(Some(piece)) = reply.answer else { return None };
+                piece.next.is_none_or(|next| next > from).then_some((owner.id, piece))
+            };
+            let (node, piece) = owners.ask(shard, read).await?;
+            if place.is_some_and(|(before, _)| before != node) {
+                readings.clear();
+            }
             for held in piece.entries {
                 readings.insert(held.key, MeterReading::of(&held.key, &held.value)?);
             }
-            next = piece.next.filter(|next| *next > from);
+            let Some(next) = piece.next else { return Some(readings) };
+            place = Some((node, next));
         }
-        Some(readings)
     }
 
     /// Returns `None` unless the owner has taken all requests.

@@ -133,7 +133,10 @@ impl Request {
                 );
             }
             ["option", "ldap-check"] => self.dialogue(LDAP_BIND, LDAP_SUCCESS),
-            ["option", "mysql-check"] => self.dialogue(b"", MYSQL_GREETING),
+            ["option", "mysql-check"] => {
+                self.dialogue(b"", MYSQL_GREETING);
+                return Some("MySQL blocks hosts that probe without a login: add `user`");
+            }
             ["option", "mysql-check", "user", user]
             | ["option", "mysql-check", "user", user, "post-41" | "pre-41"] => {
                 self.dialogue(&mysql_login(user)?, MYSQL_OK)

@@ -247,9 +247,13 @@ impl<'a> Pool<'a> {
         }
         if let Some(line) = self.takes_first {
             if service.keys.remove("all_backups")
+                || self.servers.iter().any(|it| it.line.words().contains(&"id"))
                 || service.backends.iter().any(|it| it.keys.has("max_connections"))
             {
-                report.refuse(&line.place, "a service does not fill one backend after the other");
+                report.refuse(
+                    &line.place,
+                    "backups stand in for it only without `maxconn`, `id` and `allbackups`",
+                );
                 return None;
             }
             service.backends.sort_by_key(|it| it.keys.has("backup"));

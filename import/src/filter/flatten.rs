@@ -23,6 +23,8 @@ pub(super) struct Flattener<'a> {
     pub(super) report: &'a mut Report,
     /// The flows of port forwards, with their inside destination.
     pub(super) forwarded: Vec<Region>,
+    /// Whether lists keep those of them that stay within one zone.
+    pub(super) has_hairpins: bool,
 }
 
 /// One run through a base chain.
@@ -76,14 +78,19 @@ impl Flattener<'_> {
         walk: &mut Walk,
     ) -> Result<(), ImportError> {
         let regions = self.regions_of(rule, walk.stage)?;
+        let hairpins =
+            if self.has_hairpins { self.packets_of_forwards(walk.stage) } else { Vec::new() };
+        self.budget.spend(hairpins.len())?;
+        let is_forwarded = |it: &Region| walk.hook < Hook::Filter || self.site.forwards(it);
         let among = |reaching: &[Region]| {
             let mut all = self.budget.product(reaching, &regions)?;
-            all.retain(|it| walk.hook < Hook::Filter || self.site.forwards(it));
+            all.retain(|it| is_forwarded(it) || hairpins.iter().any(|flows| flows.meets(it)));
             Ok::<_, ImportError>(all)
         };
         let mut matching = Scope { sure: among(&scope.sure)?, doubtful: among(&scope.doubtful)? };
         let is_used = !matching.sure.is_empty() || !matching.doubtful.is_empty();
-        self.note(rule, is_used);
+        let is_imported = matching.sure.iter().chain(&matching.doubtful).any(is_forwarded);
+        self.note(rule, is_imported);
         let Some(action) = rule.action.filter(|_| is_used) else { return Ok(()) };
         if matches!(action, Action::Return | Action::Goto(_)) {
             regions.iter().try_for_each(|it| self.budget.subtract(&mut scope.sure, it))?;
@@ -115,14 +122,18 @@ impl Flattener<'_> {
         Ok(())
     }
 
-    fn regions_of(&self, rule: &Rule, stage: Stage) -> Result<Vec<Region>, ImportError> {
-        let Some(is_forward) = rule.is_forward else { return Ok(rule.regions.clone()) };
+    fn packets_of_forwards(&self, stage: Stage) -> Vec<Region> {
         let packets = |flows: &Region| match stage {
             Stage::First | Stage::Later => flows.clone(),
             Stage::Answer => flows.reversed(),
             _ => flows.ignoring(&[Field::Protocol, Field::SourcePort, Field::Port]).reversed(),
         };
-        let forwarded = Vec::from_iter(self.forwarded.iter().map(packets));
+        self.forwarded.iter().map(packets).collect()
+    }
+
+    fn regions_of(&self, rule: &Rule, stage: Stage) -> Result<Vec<Region>, ImportError> {
+        let Some(is_forward) = rule.is_forward else { return Ok(rule.regions.clone()) };
+        let forwarded = self.packets_of_forwards(stage);
         match is_forward {
             true => self.budget.product(&rule.regions, &forwarded),
             false => self.budget.difference(rule.regions.clone(), &forwarded),

@@ -13,6 +13,9 @@ use super::site::OUTSIDE;
 use crate::ImportError;
 use std::rc::Rc;
 
+const TWO_PASSES: &str = "inside hosts reach this forward only if rules let them out to its port, \
+    and let the NAT's address in";
+
 /// Returns those of some flows that a list gives an action.
 fn taken(
     list: &[Decision],
@@ -54,7 +57,11 @@ impl Planner<'_> {
             if filters.is_empty() && !calls.is_empty() {
                 filters = self.filters_of_hairpins()?;
             }
-            denied = budget.difference(denied, &self.passed(forward, &calls, &filters)?)?;
+            let passed = self.passed(forward, &calls, &filters)?;
+            if passed.iter().any(|it| self.combiner.site.forwards(it)) {
+                self.flattener.report.differs(&forward.origin.place, TWO_PASSES);
+            }
+            denied = budget.difference(denied, &passed)?;
         }
         let origin = Rc::new(Origin {
             name: "no-hairpin".to_owned(),
@@ -70,13 +77,15 @@ impl Planner<'_> {
     fn filters_of_hairpins(&mut self) -> Result<Vec<Vec<Decision>>, ImportError> {
         let inside = self.flattener.forwarded.iter().cloned().map(from_inside).collect();
         let outside = std::mem::replace(&mut self.flattener.forwarded, inside);
+        self.flattener.has_hairpins = true;
         let [first, later, answer] =
             [Stage::First, Stage::Later, Stage::Answer].map(|it| self.at_hook(Hook::Filter, it));
         self.flattener.forwarded = outside;
+        self.flattener.has_hairpins = false;
         Ok(vec![first?, later?, answer?.iter().map(|it| it.at(it.region.reversed())).collect()])
     }
 
-    /// Returns the calls that all filters pass. Those from the server's own zone meet no filter.
+    /// Returns the calls that all filters pass.
     fn passed(
         &self,
         forward: &Forward,
@@ -92,11 +101,7 @@ impl Planner<'_> {
         for filter in filters {
             flows = taken(filter, Action::Accept, &flows, budget)?;
         }
-        let near = budget.product(calls, &[Region::of(Field::FromZone, &zone)])?;
-        Ok(flows
-            .iter()
-            .map(|it| forward.called(it).ignoring(&[Field::ToZone]))
-            .chain(near)
-            .collect())
+
+        Ok(flows.iter().map(|it| forward.called(it).ignoring(&[Field::ToZone])).collect())
     }
 }

@@ -63,7 +63,8 @@ pub(crate) fn settings(
     report: &mut Report,
 ) -> Result<Import, ImportError> {
     let budget = &Budget::default();
-    let flattener = Flattener { program, site, budget, report, forwarded: Vec::new() };
+    let flattener =
+        Flattener { program, site, budget, report, forwarded: Vec::new(), has_hairpins: false };
     let mut planner =
         Planner { flattener, combiner: Combiner { site, budget }, policy: Policy::default() };
     planner.plan_flows()?;

@@ -154,8 +154,9 @@ pub(in crate::cli) async fn run(args: &InitArgs) -> CommandResult {
 }
 
 fn kind_of(chain: &ChainConfig, args: &InitArgs) -> Kind {
-    let is_proxy = chain.function_names() == ["load-balancer"]
-        && chain.services().iter().all(|it| !it.source_nat.is_empty());
+    let is_proxy =
+        chain.function_names().iter().filter(|it| **it != "firewall").eq(&["load-balancer"])
+            && chain.services().iter().all(|it| !it.source_nat.is_empty());
     if is_proxy && args.outside.is_none() { Kind::Balancer } else { Kind::Firewall }
 }
 

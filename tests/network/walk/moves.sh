@@ -138,7 +138,9 @@ defaults
   mode tcp
 listen db
   bind *:5432
-  balance roundrobin
+    balance roundrobin
+  tcp-request connection reject unless { src 10.0.0.7 }
+
   server one 10.0.0.21:7000
   server two 10.0.0.22:7000
 END
@@ -146,6 +148,8 @@ END
   on n2 "$(block import 2)"
   seen() { for _ in {1..20}; do calls client 10.0.0.80 5432; done | sort -u | xargs; }
   test "$(seen)" = '10.0.0.81 10.0.0.21 10.0.0.81 10.0.0.22'
+    plug old eth1 10.0.0.8/24
+  fails refused old "python3 '$here/peers.py' call 10.0.0.80 5432"
   on n3 'nearstate backend drain one@db'
   test "$(seen)" = '10.0.0.81 10.0.0.22'
 }

@@ -48,6 +48,7 @@ pub(super) fn meter(site: &mut Site) {
     let page = site.get(&format!("/v1/meter?limit={LIST_MAX}"));
     assert!(page["is_all"] == false && list(&page["hosts"]).len() == LIST_MAX);
     for report in [report, page] {
+        assert_eq!(report["no_answer"], Value::Array(Vec::new()));
         site.assert_count(&report["classes"][0]["packets_out"], site.size.flows());
         assert_eq!(report["hosts"][0]["host"], BUSY_HOST.to_string());
         site.assert_count(&report["hosts"][0]["packets_out"], BUSY_FLOWS);
