@@ -224,8 +224,9 @@ fn a_change_of_addresses_names_the_member_that_it_waits_for() {
     let mut third = joins("n3");
     wait_for_pools(&first, |pools| is_empty(&pools["closing"]));
     // The ports that have passed to other slots are a last version of the pools.
-    let version = first.json("config show").1["version"].clone();
-    let has_pools = |node: &Value| node["counters"]["pools_version"] == version;
+    // It may follow the one that closes the addresses.
+    let version = || first.json("config show").1["version"].clone();
+    let has_pools = |node: &Value| node["counters"]["pools_version"] == version();
     first.json_with("status", |status| status["nodes"].as_array().unwrap().iter().all(has_pools));
     third.end_by(Signal::KILL);
     assert!(!first.printed("nat pools --interval 0").contains("waits"), "the change is complete");
