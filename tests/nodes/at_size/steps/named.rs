@@ -3,6 +3,7 @@
 use super::settings::{applied, assert_denied};
 use crate::at_size::answers::{item, list};
 use crate::at_size::site::Site;
+use nearstate_placement::system::settings::HISTORY_BYTES_MAX;
 use serde_json::json;
 
 /// The kind, the name, the first keys, and a key with its later value.
@@ -29,15 +30,32 @@ pub(super) fn items(site: &mut Site) {
         assert_eq!(site.send(&format!("PUT /v1/items/{kind}s/{name}"), &one)["applied"], false);
     }
     assert_denied(site, "41.0.0.2:9".parse().unwrap());
+    drain_with_a_deadline(site);
+    for [kind, name, ..] in ITEMS.into_iter().rev() {
+        applied(site, &site.json(&format!("{kind} remove {name}")));
+    }
+    assert_eq!(site.json("rule list")["items"], rules);
+}
+
+fn drain_with_a_deadline(site: &Site) {
+    // The manual promises no timed rollback for larger settings.
+    if site.json("config show")["document"].as_str().unwrap().len() > HISTORY_BYTES_MAX {
+        let refused = site.attempt("backend drain b@shop --confirm-within 10m").errors;
+        assert!(refused.contains("the history cannot keep"), "{refused}");
+        for decision in ["rollback", "confirm"] {
+            assert!(
+                site.attempt(&format!("config {decision}")).errors.contains("error: no change")
+            );
+        }
+        assert_eq!(site.json("backend show b@shop")["keys"]["weight"], 2);
+        applied(site, &site.json("backend drain b@shop"));
+        return;
+    }
     for (decision, weight) in [("rollback", 2), ("confirm", 0)] {
         applied(site, &site.json("backend drain b@shop --confirm-within 10m"));
         site.json(&format!("config {decision}"));
         assert_eq!(site.json("backend show b@shop")["keys"]["weight"], weight);
     }
-    for [kind, name, ..] in ITEMS.into_iter().rev() {
-        applied(site, &site.json(&format!("{kind} remove {name}")));
-    }
-    assert_eq!(site.json("rule list")["items"], rules);
 }
 
 pub(super) fn of_tenant(site: &mut Site) {
