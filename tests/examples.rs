@@ -231,6 +231,7 @@ fn full_chain() -> ChainConfig {
         inside: "10.0.0.5:8443".parse().unwrap(),
         protocol: Some(ServiceProtocol::Tcp),
     }];
+    chain.nat.as_mut().unwrap().refuses_direct_calls = true;
     chain.detours = true;
     chain.fill_in(FoundingDefaults::Current);
     chain

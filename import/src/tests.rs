@@ -148,20 +148,14 @@ fn the_clients_that_haproxy_denies_get_a_rule() {
 
 #[test]
 fn a_forward_keeps_its_clients_or_is_refused() {
-    let nat = |rules: &str| {
-        format!(
-            "table ip t {{ chain n {{ type nat hook prerouting priority \
-             -100\n{rules}\n}}\n}}\n"
-        )
-    };
     let refused = |text: &str| {
-        let all = attempt(&nat(text)).unwrap().findings.into_iter();
+        let all = attempt(&prerouting(text)).unwrap().findings.into_iter();
         Vec::from_iter(all.filter(|it| it.outcome == Outcome::Refused).map(|it| it.place.line))
     };
-    let open = "iifname wan tcp dport 443 dnat to 10.0.0.5:22";
-    assert!(rules(&nat(open)).contains(&"deny out any to 192.0.2.2".to_owned()));
+    let open = FORWARD;
+    assert!(rules(&prerouting(open)).contains(&"deny out any to 192.0.2.2".to_owned()));
     let filter = forwarding("ip saddr 10.0.0.8 ip daddr 10.0.0.5 drop\naccept");
-    let all = rules(&(nat(&open.replace("iifname wan", "ip daddr 192.0.2.2")) + &filter));
+    let all = rules(&(prerouting(&open.replace("iifname wan", "ip daddr 192.0.2.2")) + &filter));
     assert!(
         all.iter().any(|it| it.starts_with("deny out tcp from 10.0.0.8 to 192.0.2.2")),
         "{all:?}"
@@ -169,4 +163,100 @@ fn a_forward_keeps_its_clients_or_is_refused() {
     let reflected = open.replace("wan", "lan ip daddr 192.0.2.2");
     assert_eq!(refused(&format!("{reflected}\n{open}")), [0; 0]);
     assert_eq!(refused(&format!("{open}\n{}", open.replace("443", "22 ip saddr 192.0.2.7"))), [2]);
+}
+
+fn prerouting(rules: &str) -> String {
+    format!("table ip n {{ chain n {{ type nat hook prerouting priority -100\n{rules}\n}}\n}}\n")
+}
+
+const FORWARD: &str = "iifname wan tcp dport 443 dnat to 10.0.0.5:22";
+
+#[test]
+fn direct_calls_of_a_forward_are_refused_if_the_original_denies_them() {
+    let early = "table ip e { chain e { type filter hook prerouting priority -300\n\
+        iifname wan ip daddr 10.0.0.0/24 drop\n}\n}\n";
+    let by_address = forwarding("ip daddr 10.0.0.5 tcp dport 22 accept");
+    for (rules, refuses, differs) in [
+        (by_address.clone(), false, false),
+        (forwarding("ct status dnat accept"), true, false),
+        (by_address.clone() + early, true, false),
+        (
+            by_address + &prerouting("tcp dport 22 dnat to 10.0.0.6").replace(" n ", " m "),
+            true,
+            false,
+        ),
+        (forwarding("ct status dnat accept\nip saddr 192.0.2.7 accept"), true, true),
+    ] {
+        let import = attempt(&(prerouting(FORWARD) + &rules)).unwrap();
+        assert_eq!(import.settings.contains("refuses_direct_calls"), refuses, "{rules}");
+        let findings = format!("{:?}", import.findings);
+        assert_eq!(findings.contains("all or none"), differs, "{findings}");
+    }
+}
+
+#[test]
+fn the_only_rule_for_a_forward_gets_its_name() {
+    let settings = |nat, rules| attempt(&(prerouting(nat) + &forwarding(rules))).unwrap().settings;
+    let own = settings(FORWARD, "ip saddr 192.0.2.0/28 ct status dnat accept");
+    let name = own.lines().rfind(|it| it.starts_with("name")).unwrap().split('"').nth(1).unwrap();
+    let rule = format!("\"allow in tcp from 192.0.2.0/28 to 10.0.0.5 port 22 name {name}\"");
+    assert!(own.contains(&rule), "{own}");
+    let two = format!("{FORWARD}\n{}", FORWARD.replace("443", "444"));
+    for other in [settings(&two, "ct status dnat accept"), settings(FORWARD, "tcp dport 22 accept")]
+    {
+        assert!(!other.contains(&format!("name {name}\"")), "{other}");
+    }
+}
+
+#[test]
+fn forwards_translate_their_answers_without_masquerading() {
+    let settings = attempt(&prerouting(FORWARD)).unwrap().settings;
+    assert!(settings.contains("nat = false") && !settings.contains("untranslated"), "{settings}");
+    let findings = attempt(&prerouting(&FORWARD.replace("tcp", "udp"))).unwrap().findings;
+    assert!(format!("{findings:?}").contains("the server opens"), "{findings:?}");
+}
+
+#[test]
+fn networks_without_translation_get_no_direct_call_that_the_original_denies() {
+    let masquerade = "table ip m { chain m { type nat hook postrouting priority 100\n\
+        oifname wan ip daddr != 172.16.0.0/12 masquerade\n}\n}\n";
+    let text = prerouting(FORWARD) + masquerade + &forwarding("ct status dnat accept");
+    let denial = "deny in tcp from 172.16.0.0/12 to 10.0.0.5 port 22".to_owned();
+    assert!(rules(&text).contains(&denial), "{:?}", rules(&text));
+    assert!(format!("{:?}", attempt(&text).unwrap().findings).contains("no answers through it"));
+}
+
+fn proxy(lines: &str) -> Import {
+    attempt(&format!("listen db\n bind 10.0.0.80:1\n{lines}\n")).unwrap()
+}
+
+#[test]
+fn the_first_server_gets_all_connections_and_the_others_stand_by() {
+    let servers = "balance first\nserver c 10.0.0.23:1 check backup\n\
+        server a 10.0.0.21:1 check\nserver b 10.0.0.22:1 check";
+    let settings = proxy(servers).settings;
+    let backends = settings.lines().filter(|it| it.contains("endpoint"));
+    let order = backends.map(|it| (["21", "22", "23"].iter().position(|x| it.contains(x)), it));
+    let order = Vec::from_iter(order.map(|(at, line)| (at.unwrap(), line.contains("backup"))));
+    assert_eq!(order, [(0, false), (1, true), (2, true)], "{settings}");
+    let limited = proxy(&format!("{servers} maxconn 9")).findings;
+    assert!(limited.iter().any(|it| it.outcome == Outcome::Refused && it.place.line == 3));
+}
+
+#[test]
+fn probes_of_mysql_and_ldap_log_in_and_expect_success() {
+    // A header with the length 36 and the number 1, 32 bytes of terms, the user, and `COM_QUIT`.
+    let login = format!(
+        "24 00 00 01 00 82 00 00 00 00 00 01 21{} 68 61 00 00 01 00 00 00 01",
+        " 00".repeat(23)
+    );
+    for (option, send, expect) in [
+        ("mysql-check user ha", &*login, "07 00 00 02 00"),
+        ("ldap-check", "30 0c 02 01 01 60 07 02 01 03 04 00 80 00", "0a 01 00"),
+    ] {
+        let settings = proxy(&format!("option {option}\nserver a 10.0.0.21:1 check")).settings;
+        for key in [format!("send = \"hex: {send}\""), format!("expect = \"hex: {expect}\"")] {
+            assert!(settings.contains(&key), "{key} is not in {settings}");
+        }
+    }
 }

@@ -135,7 +135,8 @@ drop_reasons! {
     IcmpUnrelated = "icmp-unrelated",
     /// The packet comes from outside to a NAT address that has no mapping for it.
     NoMapping = "no-mapping",
-    /// The packet comes from a remote endpoint that the mapping's inside host has not contacted.
+    /// The packet comes from a remote endpoint that the mapping's inside host has not contacted,
+    /// or calls the inside endpoint of a forward despite `refuses_direct_calls`.
     Filtered = "filtered",
     /// The source is one of the chain's own external endpoints: the address is forged, or the
     /// network has a loop.

@@ -30,7 +30,7 @@ impl ItemChange {
         (!is_same).then(|| {
             format!(
                 "the {} {name} had no rule of its own, and other rules stay as they are: they may \
-                 admit more clients than you want, or none; check them",
+                 admit more clients than you want, also directly, or none; check them",
                 kind.noun()
             )
         })

@@ -398,7 +398,7 @@ impl NodeFault {
             Self::PortBlocked => "Its log names the attachment. Check that port of the switch.",
             Self::Silent => "Run `nearstate take-over` on the old gateway.",
             Self::UplinkDown(_) => {
-                "Check its `probes`, and its default route in `nearstate routes`."
+                "If `nearstate routes` shows its gateway as up, none of its `probes` answers."
             }
             Self::SilentNextHops(_) => "Check the gateways of its routes, and the links to them.",
         }

@@ -195,3 +195,23 @@ impl Combiner<'_> {
         Ok(all)
     }
 }
+
+/// Returns those of some flows that a list gives an action.
+pub(super) fn taken(
+    list: &[Decision],
+    action: Action,
+    flows: &[Region],
+    budget: &Budget,
+) -> Result<Vec<Region>, ImportError> {
+    let mut all = Vec::new();
+    for region in flows {
+        let mut left = vec![region.clone()];
+        for decision in narrowed(list, region, budget)? {
+            if decision.action == action {
+                all.extend(budget.product(&left, core::slice::from_ref(&decision.region))?);
+            }
+            budget.subtract(&mut left, &decision.region)?;
+        }
+    }
+    Ok(all)
+}

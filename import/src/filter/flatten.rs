@@ -169,9 +169,6 @@ impl Flattener<'_> {
             (None, _, None) => self
                 .report
                 .apart(place, "nodes count, offload and clamp segment sizes without a rule"),
-            (None, None, Some(_)) if rule.is_forward.is_some() => {
-                self.report.differs(place, super::DIRECT_CALLS)
-            }
             (None, None, Some(_)) => {}
         }
     }

@@ -19,6 +19,12 @@ pub(super) struct ForwardedPorts {
     pub(super) first_inside: u128,
 }
 
+impl ForwardedPorts {
+    pub(super) const fn protocol_name(self) -> &'static str {
+        if self.protocol == TCP { "tcp" } else { "udp" }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Forward {
     pub(super) external: u128,

@@ -4,37 +4,17 @@
 //! the two inside zones would never meet it.
 
 use super::Planner;
-use super::decisions::{Decision, narrowed};
+use super::decisions::{Decision, taken};
 use super::forwards::Forward;
-use super::program::{Action, Hook, Origin, Stage};
+use super::program::{Action, Hook, Origin};
 use super::ranges::Ranges;
-use super::region::{Budget, Field, Region};
+use super::region::{Field, Region};
 use super::site::OUTSIDE;
 use crate::ImportError;
 use std::rc::Rc;
 
 const TWO_PASSES: &str = "inside hosts reach this forward only if rules let them out to its port, \
     and let the NAT's address in";
-
-/// Returns those of some flows that a list gives an action.
-fn taken(
-    list: &[Decision],
-    action: Action,
-    flows: &[Region],
-    budget: &Budget,
-) -> Result<Vec<Region>, ImportError> {
-    let mut all = Vec::new();
-    for region in flows {
-        let mut left = vec![region.clone()];
-        for decision in narrowed(list, region, budget)? {
-            if decision.action == action {
-                all.extend(budget.product(&left, core::slice::from_ref(&decision.region))?);
-            }
-            budget.subtract(&mut left, &decision.region)?;
-        }
-    }
-    Ok(all)
-}
 
 fn from_inside(flows: Region) -> Region {
     flows.with(Field::FromZone, Ranges::of([OUTSIDE]).not())
@@ -78,11 +58,10 @@ impl Planner<'_> {
         let inside = self.flattener.forwarded.iter().cloned().map(from_inside).collect();
         let outside = std::mem::replace(&mut self.flattener.forwarded, inside);
         self.flattener.has_hairpins = true;
-        let [first, later, answer] =
-            [Stage::First, Stage::Later, Stage::Answer].map(|it| self.at_hook(Hook::Filter, it));
+        let filters = self.filters_of_flows(Hook::Filter);
         self.flattener.forwarded = outside;
         self.flattener.has_hairpins = false;
-        Ok(vec![first?, later?, answer?.iter().map(|it| it.at(it.region.reversed())).collect()])
+        filters
     }
 
     /// Returns the calls that all filters pass.
@@ -93,8 +72,7 @@ impl Planner<'_> {
         filters: &[Vec<Decision>],
     ) -> Result<Vec<Region>, ImportError> {
         let budget = self.combiner.budget;
-        let zones = (0..).zip(&self.combiner.site.zones);
-        let zone = Ranges::of(zones.filter(|it| it.1.addresses.has(forward.inside)).map(|it| it.0));
+        let zone = self.combiner.site.zones_of(forward.inside);
         let mut flows = Vec::from_iter(
             calls.iter().map(|it| forward.after(it).with(Field::ToZone, zone.clone())),
         );

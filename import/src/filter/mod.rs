@@ -4,6 +4,7 @@
 //! set passes its first packet, its answers and its later packets.
 
 mod decisions;
+mod direct_calls;
 mod flatten;
 mod forwards;
 mod hairpins;
@@ -31,9 +32,6 @@ use std::rc::Rc;
 /// The rules that a firewall can have.
 const RULES_MAX: usize = 16_384;
 
-const DIRECT_CALLS: &str =
-    "the clients of a forward also reach its inside port directly, if they have a route there";
-
 /// The decisions on ICMP errors of some types.
 struct ErrorRules {
     types: Vec<&'static str>,
@@ -46,6 +44,7 @@ struct Policy {
     rules: Vec<Decision>,
     errors: Vec<ErrorRules>,
     forwards: Vec<Forward>,
+    refuses_direct_calls: bool,
     nat: SourceNat,
 }
 
@@ -137,16 +136,6 @@ impl Planner<'_> {
 
     fn filter(&mut self, stage: Stage) -> Result<Vec<Decision>, ImportError> {
         let early = self.at_hook(Hook::BeforeNat, stage)?;
-        let by_address = early.iter().filter(|it| {
-            stage == Stage::First
-                && !it.accepts()
-                && !it.region[Field::Destination].covers(&Ranges::ipv4())
-        });
-        for Decision { region, origin, .. } in by_address {
-            if self.flattener.forwarded.iter().any(|it| it.meets(region)) {
-                origin.iter().for_each(|it| self.flattener.report.differs(&it.place, DIRECT_CALLS));
-            }
-        }
         let early = self.behind_nat(early, stage)?;
         let main = self.at_hook(Hook::Filter, stage)?;
         self.combiner.restricted(self.combiner.pruned(main)?, &early)
@@ -159,6 +148,7 @@ impl Planner<'_> {
         self.flattener.forwarded = forwards.iter().map(|it| it.after(&it.before())).collect();
         let snat = self.at_hook(Hook::Snat, Stage::First)?;
         self.policy.nat = SourceNat::of(&snat, &forwards, self.combiner, self.flattener.report)?;
+        self.policy.nat.report_own_flows(&forwards, site, self.flattener.report);
         self.policy.forwards = forwards;
         // A flow that the original redirects must not reach the destination that it has called.
         let redirected = self.except_forwards(as_filter(&dnat, Action::Drop));
@@ -179,7 +169,7 @@ impl Planner<'_> {
             rules = self.combiner.restricted(rules, &guard)?;
         }
         self.policy.rules = self.combiner.pruned(rules)?;
-        Ok(())
+        self.plan_direct_calls(&dnat)
     }
 
     /// Returns a filter for each forward, and names the forwards that share one with another.
@@ -260,6 +250,10 @@ fn as_filter(list: &[Decision], action: Action) -> Vec<Decision> {
 }
 
 impl Policy {
+    fn has_nat(&self) -> bool {
+        !self.forwards.is_empty() || !self.nat.pools.is_empty()
+    }
+
     /// Names the statements for which the settings deny first packets that the original passes.
     fn report_denials(&self, report: &mut Report) {
         let untranslated = self.nat.guard.first().and_then(|it| it.origin.as_ref());

@@ -126,6 +126,12 @@ impl Site {
         all.filter(|it| it.is_ipv4()).map(number_of)
     }
 
+    /// Returns the zone of an address.
+    pub(super) fn zones_of(&self, address: u128) -> Ranges {
+        let zones = (0..).zip(&self.zones).filter(|(_, zone)| zone.addresses.has(address));
+        Ranges::of(zones.map(|(at, _)| at))
+    }
+
     /// Returns the addresses of some zones, in the IP versions of the site.
     pub(super) fn addresses_of(&self, zones: &Ranges) -> Ranges {
         let all = self.families.iter().flat_map(|it| (0..).zip(&it.zones));

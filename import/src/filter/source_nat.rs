@@ -4,7 +4,7 @@ use super::decisions::{Combiner, Decision};
 use super::forwards::Forward;
 use super::program::{Action, Origin};
 use super::ranges::{Ranges, Span};
-use super::region::{Field, Region};
+use super::region::{Field, Region, UDP};
 use super::site::{OUTSIDE, Site};
 use crate::ImportError;
 use crate::report::Report;
@@ -124,6 +124,34 @@ impl SourceNat {
         }
     }
 
+    /// Names the forwards that give a server's own flows another source than the original does.
+    pub(super) fn report_own_flows(&self, forwards: &[Forward], site: &Site, report: &mut Report) {
+        let has_exempt = self.untranslated().meets(&site.zones[0].addresses);
+        for forward in forwards {
+            let has_nat = self.zones.meets(&site.zones_of(forward.inside));
+            let difference = match forward.ports {
+                // Servers open flows from their own port only with UDP.
+                Some(ports) if ports.protocol == UDP && !has_nat => {
+                    "flows that the server opens from this port get the external endpoint too"
+                }
+                None if has_exempt => {
+                    "the server keeps its address in networks without translation"
+                }
+                _ => continue,
+            };
+            report.differs(&forward.origin.place, difference);
+        }
+    }
+
+    /// Returns the destinations that a NAT leaves out. Without pools, its zones do that instead,
+    /// because forwards translate no answers to these destinations.
+    pub(super) fn untranslated(&self) -> Ranges {
+        match self.pools.is_empty() {
+            true => Ranges::default(),
+            false => Ranges::ipv4().without(&self.destinations),
+        }
+    }
+
     /// Returns the answers of translated flows, as they arrive.
     pub(super) fn answers(&self) -> Region {
         let addresses = self.pools.iter().map(|it| it.addresses).collect();
@@ -147,7 +175,7 @@ fn remove_whole_hosts(
         if has_host && addresses != Some(Span::one(forward.external)) {
             report.refuse(
                 &forward.origin.place,
-                "the host's own flows get this external address too, unlike before",
+                "the server's own flows get this external address too, unlike before",
             );
         }
         budget.subtract(flows, &host)?;

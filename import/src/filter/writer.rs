@@ -5,7 +5,6 @@ use super::decisions::Decision;
 use super::forwards::Forward;
 use super::program::{Action, Program};
 use super::ranges::{Ranges, Span, address_of};
-use super::region::TCP;
 use super::selectors::{Selectors, WrittenSet};
 use super::site::Site;
 use crate::toml_text::{Names, comments, list, quoted};
@@ -23,6 +22,8 @@ struct Writer<'a> {
     site: &'a Site,
     selectors: Selectors<'a>,
     rule_names: Names,
+    /// A rule with the name of a forward counts as a part of it.
+    forward_names: Vec<String>,
     rules: Vec<WrittenRule>,
     import: Import,
 }
@@ -33,14 +34,17 @@ pub(super) fn write(
     site: &Site,
 ) -> Result<Import, ImportError> {
     let selectors = Selectors::new(site, &program.sets);
+    let mut rule_names = Names::default();
+    let forward_names = policy.forwards.iter().map(|it| rule_names.take(&it.origin.name)).collect();
     let mut writer = Writer {
         site,
         selectors,
-        rule_names: Names::default(),
+        rule_names,
+        forward_names,
         rules: Vec::new(),
         import: Import::default(),
     };
-    let has_nat = !policy.forwards.is_empty() || !policy.nat.pools.is_empty();
+    let has_nat = policy.has_nat();
     let functions = list(["firewall"].into_iter().chain(has_nat.then_some("nat")));
     let parts = [
         format!("[chain]\nfunctions = {functions}\n"),
@@ -54,7 +58,10 @@ pub(super) fn write(
 
 impl Writer<'_> {
     fn zones(&self, policy: &Policy) -> String {
-        if let [_, only] = &self.site.zones[..] {
+        let lacks_nat = |zone| policy.has_nat() && !policy.nat.zones.has(zone);
+        if let [_, only] = &self.site.zones[..]
+            && !lacks_nat(1)
+        {
             return format!("inside = {}\n", list(&only.networks));
         }
         let mut text = String::new();
@@ -62,7 +69,7 @@ impl Writer<'_> {
             let link = comments("", &[format!("The interface {}", zone.links[0].name)]);
             text += &format!("\n{link}[[chain.zone]]\nname = {}\n", quoted(&zone.name));
             text += &format!("networks = {}\n", list(&zone.networks));
-            if !policy.nat.pools.is_empty() && !policy.nat.zones.has(at) {
+            if lacks_nat(at) {
                 text += "nat = false\n";
             }
         }
@@ -126,6 +133,7 @@ impl Writer<'_> {
             self.import.files.insert("imported.rules".to_owned(), lines.collect());
             return "\n[chain.firewall]\nrules_file = \"imported.rules\"\n".to_owned();
         }
+        self.give_rules_to_forwards(&policy.forwards);
         let lines = self
             .rules
             .iter()
@@ -133,7 +141,21 @@ impl Writer<'_> {
         format!("\n[chain.firewall]\nrules = [\n{}]\n", String::from_iter(lines))
     }
 
-    fn nat(&mut self, Policy { nat, forwards, .. }: &Policy) -> Result<String, ImportError> {
+    /// Makes the only rule for a forward's endpoint a part of it, which then follows its changes.
+    fn give_rules_to_forwards(&mut self, forwards: &[Forward]) {
+        let targets = Vec::from_iter(forwards.iter().map(|it| it.after(&it.before())));
+        for ((forward, name), target) in forwards.iter().zip(&self.forward_names).zip(&targets) {
+            let is_alone = targets.iter().filter(|it| it.meets(target)).count() == 1;
+            let rules = self.rules.iter_mut();
+            let mut own = rules.filter_map(|it| Some((as_own_rule(&it.text, forward)?, it)));
+            if let (Some((text, rule)), None, true) = (own.next(), own.next(), is_alone) {
+                rule.text = format!("{text} name {name}");
+            }
+        }
+    }
+
+    fn nat(&mut self, policy: &Policy) -> Result<String, ImportError> {
+        let Policy { nat, forwards, .. } = policy;
         let main = nat.pools.last();
         let addresses = main.map(|it| it.addresses).or(self.site.external().next().map(Span::one));
         let addresses = addresses.ok_or_else(|| {
@@ -143,7 +165,10 @@ impl Writer<'_> {
             format!("\n{}[chain.nat]\n", comments("", main.map_or(&[], |it| &it.origin.comments)));
         text += &format!("addresses = {}\n", list([addresses.address_text()]));
         text += "mapping = \"address-and-port-dependent\"\n";
-        let untranslated = Ranges::ipv4().without(&nat.destinations);
+        if policy.refuses_direct_calls {
+            text += "refuses_direct_calls = true\n";
+        }
+        let untranslated = nat.untranslated();
         if untranslated.meets(&self.site.zones[0].addresses) {
             text += &format!(
                 "untranslated = {}\n",
@@ -160,8 +185,7 @@ impl Writer<'_> {
                 list(pool.flows.iter().flat_map(|it| self.selectors.of(it, &[])))
             );
         }
-        // A rule with the name of a forward would count as a part of it.
-        text.extend(forwards.iter().map(|it| forward(it, &self.rule_names.take(&it.origin.name))));
+        text.extend(forwards.iter().zip(&self.forward_names).map(|(it, name)| forward(it, name)));
         Ok(text)
     }
 
@@ -181,6 +205,24 @@ impl Writer<'_> {
     }
 }
 
+/// Returns a rule as `nearstate forward` writes it, if it only lets clients in to this forward.
+fn as_own_rule(rule: &str, forward: &Forward) -> Option<String> {
+    let rest = match rule.strip_prefix("allow from zone outside to zone ") {
+        Some(rest) => rest.split_once(' ')?.1,
+        None => rule.strip_prefix("allow in ")?,
+    };
+    let (protocol, ports) = forward.ports.map_or(("any", String::new()), |ports| {
+        let last = ports.first_inside + ports.external.last - ports.external.first;
+        let inside = Span { first: ports.first_inside, last };
+        (ports.protocol_name(), format!(" port {}", inside.number_text()))
+    });
+    let target = format!(" to {}{ports}", address_of(forward.inside));
+    let clients = rest.strip_prefix(protocol)?.rsplit_once(" name ")?.0.strip_suffix(&target)?;
+    let is_plain =
+        clients.is_empty() || clients.starts_with(" from ") && !clients.contains(" port ");
+    is_plain.then(|| format!("allow in {protocol}{clients}{target}"))
+}
+
 fn forward(Forward { external, inside, ports, origin, .. }: &Forward, name: &str) -> String {
     let mut text = format!(
         "\n{}[[chain.nat.static]]\nname = {}\n",
@@ -189,8 +231,7 @@ fn forward(Forward { external, inside, ports, origin, .. }: &Forward, name: &str
     );
     let [mut external, mut inside] = [external, inside].map(|it| address_of(*it).to_string());
     if let Some(ports) = ports {
-        text +=
-            &format!("protocol = {}\n", quoted(if ports.protocol == TCP { "tcp" } else { "udp" }));
+        text += &format!("protocol = {}\n", quoted(ports.protocol_name()));
         external += &format!(":{}", ports.external.number_text());
         inside += &format!(":{}", ports.first_inside);
     }

@@ -127,7 +127,15 @@ fn nat(
     };
     let static_map = static_map(&section.static_mappings, &rows, IpVersion::V4)?;
     let nat = Nat44::new(rows[0].clone()).with_rows(rows[1..].to_vec());
-    Ok(nat.with_exceptions(static_map, section.untranslated.clone()))
+    let nat = nat.with_exceptions(static_map, section.untranslated.clone());
+    if !section.refuses_direct_calls {
+        return Ok(nat);
+    }
+    let all = section.static_mappings.iter().chain(&section.waiting);
+    let all = Vec::from_iter(all.filter_map(StaticConfig::range));
+    // The cluster refuses forwards that do not fit together.
+    let guarded = StaticMap::of_forwards(&all).unwrap_or_else(|_| nat.static_map().clone());
+    Ok(nat.refusing_direct_calls(guarded))
 }
 
 pub(super) fn nat64(

@@ -372,6 +372,10 @@ impl AddressPlan {
     #[must_use]
     pub fn without_waiting(&self, newest: &ChainConfig) -> ChainConfig {
         let mut config = newest.clone();
+        if let Some(nat) = config.nat.as_mut().filter(|nat| nat.refuses_direct_calls) {
+            let all = nat.static_mappings.iter().map(StaticConfig::unnamed);
+            nat.waiting = all.filter(|mapping| self.waiting.contains(mapping)).collect();
+        }
         let nat = config.nat.as_mut().map(|nat| &mut nat.static_mappings);
         let nat64 = config.nat64.as_mut().map(|nat| &mut nat.static_mappings);
         for mappings in nat.into_iter().chain(nat64) {

@@ -303,6 +303,13 @@ pub struct NatConfig {
     /// Destinations that inside hosts reach without translation (RFC 6888 REQ-6).
     #[serde(default)]
     pub untranslated: Vec<Prefix>,
+    /// Whether outside hosts reach the inside endpoint of a forward only by its external one.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub refuses_direct_calls: bool,
+    /// The forwards that wait for their ports, if it refuses direct calls of them.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub waiting: Vec<StaticConfig>,
     /// Static mappings from external to inside endpoints.
     #[serde(default, rename = "static", skip_serializing_if = "Vec::is_empty")]
     pub static_mappings: Vec<StaticConfig>,
@@ -443,6 +450,8 @@ impl ChainConfig {
             second_address: None,
             filtering: Filtering::default(),
             untranslated: vec![],
+            refuses_direct_calls: false,
+            waiting: vec![],
             mapping: NatMapping::default(),
             pools: vec![],
             static_mappings: vec![],

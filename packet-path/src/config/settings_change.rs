@@ -12,7 +12,8 @@ use crate::config::guards;
 use crate::nf::rules::words_in;
 use core::fmt::Debug;
 use core::iter::zip;
-use core::net::SocketAddr;
+use core::net::{IpAddr, SocketAddr};
+use nearstate_store::Endpoint;
 use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 
@@ -306,7 +307,33 @@ fn topology(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
              changes, or the side or the order of their zones"
         ));
     }
-    prefixes("uplinks", &old.uplinks, &new.uplinks, lines);
+    if old.uplinks != new.uplinks {
+        uplinks(old, new, lines);
+    }
+}
+
+fn uplinks(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
+    let [before, after] = [old, new].map(|chain| {
+        Vec::from_iter(chain.uplinks.iter().map(|it| (&it.attachment, &it.addresses)))
+    });
+    if before == after {
+        lines.push("uplinks: other keys apply to new flows; open flows keep their line".to_owned());
+    }
+    prefixes("uplinks", &before, &after, lines);
+    let has_uplink = |chain: &ChainConfig, address: IpAddr| {
+        let address = Endpoint::new(address, 0).address;
+        chain.uplinks.iter().flat_map(|it| &it.addresses).any(|it| it.holds(&address))
+    };
+    let nats = [NAT_POOL, NAT64_POOL].map(|nat| section(new, nat));
+    let pools = nats.iter().flat_map(|it| addresses_of(it.addresses)).map(IpAddr::V4);
+    let forwards = nats.iter().flat_map(|it| it.mappings).map(|it| it.external.address);
+    let mut all = pools.chain(forwards).chain(new.services().iter().map(|it| it.address.ip()));
+    if let Some(address) = all.find(|it| has_uplink(old, *it) && !has_uplink(new, *it)) {
+        lines.push(format!(
+            "WARNING: uplinks: {address} loses its uplink and stays in use; its packets then take \
+             the ordinary routes, where another provider may drop them"
+        ));
+    }
 }
 
 fn nats(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
@@ -317,6 +344,10 @@ fn nats(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
             lines.push(format!(
                 "untranslated: {count}; hosts that have a mapping keep it for their open flows"
             ));
+        }
+        if old.refuses_direct_calls != new.refuses_direct_calls {
+            let verdict = if new.refuses_direct_calls { "refused" } else { "left to the rules" };
+            lines.push(format!("direct calls of forwarded endpoints: {verdict}, also open ones"));
         }
         if old.pools != new.pools {
             lines.push(
@@ -496,6 +527,23 @@ mod tests {
     }
 
     #[test]
+    fn an_address_that_loses_its_uplink_gets_a_warning() {
+        let with =
+            |keys: &str| chain(&format!("{OLD}\n[[chain.uplink]]\nattachment = 'b'\n{keys}"));
+        let old = with("addresses = ['198.19.0.0/25']");
+        for (new, warns) in [
+            (with("addresses = ['198.19.0.0/25']\nweight = 2"), false),
+            (with("addresses = ['198.19.0.0/24']"), false),
+            (with("addresses = ['198.19.1.0/25']"), true),
+            (chain(OLD), true),
+        ] {
+            let lines = effects(&old, &new).unwrap().join("\n");
+            assert!(lines.starts_with("uplinks: "), "{lines}");
+            assert_eq!(lines.contains("WARNING: uplinks: 198.19.0.0 loses"), warns, "{lines}");
+        }
+    }
+
+    #[test]
     fn each_change_is_explained_in_a_line() {
         assert_eq!(change("", ""), Ok(vec![]));
         for (from, to, part) in [
@@ -504,6 +552,7 @@ mod tests {
             (", \"deny out tcp port 25\"", "", "firewall rules: 1 gone"),
             ("\"10.0.0.0/8\"", "\"10.0.0.0/8\", \"172.16.0.0/12\"", "inside: 1 new"),
             ("[chain.nat]", "[chain.nat]\nuntranslated = [\"192.0.2.0/24\"]", "untranslated: 1"),
+            ("[chain.nat]", "[chain.nat]\nrefuses_direct_calls = true", "direct calls"),
             ("[chain.nat]", "[chain.nat]\nfiltering = \"address-dependent\"", "nat filtering"),
             ("[chain.nat]", "[chain.timeouts]\nudp_s = 400\n[chain.nat]", "timeouts"),
             ("[chain.nat]", "[chain.pcp]\nenabled = false\n[chain.nat]", "pcp"),

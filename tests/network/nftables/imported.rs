@@ -46,6 +46,11 @@ fn address(is_v6: bool, link: usize, host: usize) -> String {
     if is_v6 { format!("fd00:{link}::{host:x}") } else { format!("10.9.{link}.{host}") }
 }
 
+/// Returns an inside endpoint of each forward.
+fn forwarded() -> [Endpoint; 2] {
+    [Endpoint::v4([10, 9, 1, 20], 5), Endpoint::v4([10, 9, 2, 21], 30)]
+}
+
 /// Returns a rule that may only jump to later chains.
 fn rule(chain: usize, dice: &mut Dice) -> String {
     let is_v6 = dice.below(2) == 0;
@@ -85,6 +90,7 @@ fn table(name: &str, policy: &str, dice: &mut Dice) -> String {
         if chain == 0 {
             text += &format!("type filter hook forward priority 0; policy {policy};\n");
             text += "ct state vmap { established : accept, related : accept, invalid : drop }\n";
+            text += dice.pick(&["", "ct status dnat accept\n"]);
         }
         text.extend((0..6).map(|_| rule(chain, dice)));
         text += "}\n";
@@ -103,7 +109,10 @@ fn frames(has_nat: bool, dice: &mut Dice) -> Vec<(usize, Vec<u8>)> {
         if has_nat && !is_v6 && (from == 0 || from == 1 && port % 2 == 0) {
             server = address(false, 0, 99);
         }
-        let server = Endpoint::new(server.parse().unwrap(), 1 + dice.below(40) as u16);
+        let mut server = Endpoint::new(server.parse().unwrap(), 1 + dice.below(40) as u16);
+        if has_nat && !is_v6 && from == 0 && port % 3 == 0 {
+            server = forwarded()[links[1] - 1];
+        }
         let frames = frames_between(Endpoint::new(client.parse().unwrap(), port), server, dice);
         all.extend(links.into_iter().cycle().zip(frames).take(if has_nat { 1 } else { 4 }));
     }
@@ -131,17 +140,19 @@ fn compare(seed: u64) -> usize {
     let verdicts = rig.run(NODES, "python3 forward.py");
     assert_eq!(verdicts.lines().count(), frames.len());
     for form in ["written", "listed", "json"] {
-        rig.run(NODES, &format!("{PROGRAM} import {form} {SITE} -o {form}.toml"));
+        let import = format!("{PROGRAM} import {form} {SITE} -o {form}.toml");
+        let refuses_all = rig.run(NODES, &import).contains("all or none");
         let settings = std::fs::read_to_string(path(&format!("{form}.toml"))).unwrap();
         let mut cluster = TestCluster::new(&settings).unwrap();
         for ((link, frame), passes) in frames.iter().zip(verdicts.lines()) {
             let side = if *link == 0 { Side::Outside } else { Side::Inside };
             let fate = cluster.send(dice.below(TestCluster::NODES), side, frame);
             // A hairpin needs the rules to and from the outside too.
-            let is_hairpin = *link != 0
-                && parse(frame).unwrap().tuple.destination.ipv4() == Some([10, 9, 0, 99].into());
+            let to = parse(frame).unwrap().tuple.destination;
+            let is_hairpin = *link != 0 && to.ipv4() == Some([10, 9, 0, 99].into());
+            let may_be_denied = is_hairpin || refuses_all && forwarded().contains(&to);
             let has_left = matches!(fate, Fate::Left(..));
-            let is_same = has_left == (passes == "True") || is_hairpin && !has_left;
+            let is_same = has_left == (passes == "True") || may_be_denied && !has_left;
             assert!(is_same, "{rules}{settings}seed {seed}, {form}: {fate:?} {:?}", parse(frame));
         }
     }

@@ -60,6 +60,7 @@ pub(crate) fn needs_level_3(config: &ChainConfig, chain: &Chain) -> Option<&'sta
         ("a set of domains", config.sets.iter().any(|set| set.domains)),
         ("[chain.dns]", config.dns.is_some()),
         ("a named pool", config.nat.iter().any(|nat| !nat.pools.is_empty())),
+        ("`refuses_direct_calls`", config.nat.iter().any(|nat| nat.refuses_direct_calls)),
         ("`check_handshake`", config.firewall.iter().any(|it| it.check_handshake.is_some())),
         ("a lifetime below that of its RFC", config.timeouts.below_rfcs().next().is_some()),
         ("a second forward to one inside endpoint", chain.built_in().iter().any(shares)),

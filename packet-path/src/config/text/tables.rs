@@ -159,6 +159,7 @@ pub const CHAIN_TABLES: &[Table] = &[
             "second_address",
             "filtering",
             "untranslated",
+            "refuses_direct_calls",
             "static",
             "mapping",
             "pool",

@@ -1,9 +1,15 @@
 //! Several forwards to one server, with a random node for each packet.
 
 use super::{ANSWER, CALL};
+use crate::chain::{Chain, Function};
+use crate::config::address_plan::AddressPlan;
+use crate::config::cluster_document::ClusterDocument;
 use crate::extension::TestCluster;
 use crate::functions::branches::hosts::{Hosts, TCP, Traffic, UDP, service};
+use crate::functions::nat::nat44::Way;
 use crate::nf::test_store::{ACK, FIN, RST, SYN, end};
+use crate::verdict::DropReason;
+use nearstate_placement::Side;
 
 const SERVER: &str = "10.0.0.5:80";
 const FORWARDS: [&str; 3] = ["198.19.0.1:8080", "198.19.0.1:80", "203.0.113.9:80"];
@@ -101,4 +107,38 @@ fn a_forward_may_lie_inside_a_wider_mapping_but_not_across_its_end() {
     };
     assert!(TestCluster::new(&with(&[range(110, 130), range(215, 220)].join(","))).is_ok());
     assert!(TestCluster::new(&with(&[range(110, 130), range(215, 240)].join(","))).is_err());
+}
+
+#[test]
+fn only_the_outside_loses_its_direct_way_to_a_forwarded_endpoint() {
+    let zones = "zone = [{ name = 'inside', networks = ['10.0.0.0/24'] }, \
+        { name = 'guests', networks = ['10.1.0.0/24'] }]\nnat.untranslated = ['172.16.0.0/12']\n";
+    let open = settings("firewall nat", &FORWARDS[..1])
+        .replace("allow in any", "allow from zone any to zone any any")
+        + zones;
+    for (key, direct) in [("", Ok(())), ("nat.refuses_direct_calls = true", Err("filtered"))] {
+        let mut hosts = Hosts::new(&(open.clone() + key));
+        let mut call = |from, to| hosts.open(Traffic::new(TCP, from, to)).map(drop);
+        assert_eq!(call("192.0.2.1:4000", SERVER), direct);
+        assert_eq!(call("192.0.2.1:4001", FORWARDS[0]), Ok(()));
+        assert_eq!(call("192.0.2.1:4002", "10.0.0.5:81"), Ok(()));
+        assert_eq!(call("172.16.0.1:4003", SERVER), Ok(()));
+        assert_eq!(call("10.1.0.1:4004", FORWARDS[0]), Ok(()));
+        // Within one side, the later zone counts as outside.
+        let guest = Traffic { side: Side::Outside, ..Traffic::new(TCP, "10.1.0.1:4005", SERVER) };
+        assert_eq!(hosts.send(guest, SYN).map(|it| it.tuple), Ok(guest.tuple));
+    }
+}
+
+#[test]
+fn a_forward_that_waits_for_its_port_gets_no_direct_call_either() {
+    let text = settings("firewall nat", &FORWARDS[..1]) + "nat.refuses_direct_calls = true";
+    let config = ClusterDocument::parse(&text).unwrap().chain;
+    let waiting = config.nat.as_ref().unwrap().static_mappings.clone();
+    let config = AddressPlan { waiting, ..AddressPlan::default() }.without_waiting(&config);
+    let chain = Chain::new(&config, 16).unwrap();
+    let Function::Nat44(nat) = &chain.built_in()[1] else { panic!("{chain:?}") };
+    assert!(nat.static_map().is_empty());
+    let call = Traffic::new(TCP, "192.0.2.1:4000", SERVER).tuple;
+    assert_eq!(nat.way_past_pool(&call), Way::Refused(DropReason::Filtered));
 }

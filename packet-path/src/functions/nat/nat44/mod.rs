@@ -139,6 +139,8 @@ pub struct Nat<I> {
     static_map: StaticMap,
     /// Destinations of packets that the NAT does not translate.
     untranslated: Vec<Prefix>,
+    /// The forwards without direct calls, also those that wait for their ports.
+    guarded: Option<Arc<StaticMap>>,
     pub(super) zones: Option<Arc<Zones>>,
     /// `None` if new mappings have no choice of an uplink.
     uplinks: Option<Arc<RowUplinks>>,
@@ -193,6 +195,7 @@ impl<I: Inside> Nat<I> {
             timeouts,
             static_map,
             untranslated,
+            guarded: None,
             zones: None,
             uplinks: None,
             pools: None,
@@ -230,6 +233,11 @@ impl<I: Inside> Nat<I> {
     #[must_use]
     pub fn with_exceptions(self, static_map: StaticMap, untranslated: Vec<Prefix>) -> Self {
         Self { static_map, untranslated, ..self }
+    }
+
+    /// Returns this NAT, which drops direct calls of the inside endpoints of these mappings.
+    pub(crate) fn refusing_direct_calls(self, guarded: StaticMap) -> Self {
+        Self { guarded: Some(Arc::new(guarded)), ..self }
     }
 
     /// Returns the static mappings.
@@ -312,12 +320,27 @@ impl<I: Inside> Nat<I> {
             return Way::InTo(inside);
         }
         match packet.parsed.transport {
+            _ if !self.in_pool(to) && self.guarded.is_some() => self.way_past_pool(tuple),
             _ if !self.in_pool(to) => Way::Pass,
             // Only queries of inside hosts create mappings of identifiers (RFC 5508 REQ-1). So a
             // query from outside has no receiver behind the NAT.
             Transport::Echo { request: true } => Way::Refused(DropReason::NoMapping),
             _ => Way::In,
         }
+    }
+
+    /// Refuses a direct call. The endpoint of a static mapping sends under its own address only to
+    /// destinations without translation and within its side, so no other packet is an answer.
+    #[inline(never)]
+    pub(super) fn way_past_pool(&self, tuple: &FlowTuple) -> Way {
+        let from = &tuple.source.address;
+        let to = &tuple.destination.address;
+        let has_forward =
+            |it: &Arc<StaticMap>| it.external_of(tuple.protocol, &tuple.destination).is_some();
+        let is_direct = self.guarded.as_ref().is_some_and(has_forward)
+            && !self.untranslated.iter().any(|prefix| prefix.holds(from))
+            && self.zones.as_ref().is_none_or(|zones| zones.lateral_side(from, to).is_none());
+        if is_direct { Way::Refused(DropReason::Filtered) } else { Way::Pass }
     }
 
     /// Requests a new mapping: a port, and the two entries that contain it.
