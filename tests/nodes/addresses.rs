@@ -186,29 +186,54 @@ fn a_backup_brings_back_the_pools_of_changed_addresses() {
     check_answers(&mut Sender::new(&node), &flows);
 }
 
-#[test]
-fn a_change_of_addresses_names_the_member_that_it_waits_for() {
-    let scratch = tempfile::tempdir().unwrap();
-    let directory = scratch.path();
-    let file = directory.join("settings.toml");
-    let durable = |config: String| config.replacen("[chain]", "durability = \"disk\"\n[chain]", 1);
-    let first = start(directory, "n1.toml", &durable(form(directory)));
-    let joins = |name| {
-        start(directory, &format!("{name}.toml"), &durable(join(directory, name, &first.listen)))
-    };
-    let [_second, mut third] = ["n2", "n3"].map(joins);
+fn durable(config: &str) -> String {
+    config.replacen("[chain]", "durability = \"disk\"\n[chain]", 1)
+}
+
+fn join_durably(directory: &Path, name: &str, first: &Node) -> Node {
+    start(directory, &format!("{name}.toml"), &durable(&join(directory, name, &first.listen)))
+}
+
+/// Starts three durable nodes, and kills the third.
+fn two_of_three(directory: &Path) -> [Node; 2] {
+    let first = start(directory, "n1.toml", &durable(&form(directory)));
+    let [second, mut third] = ["n2", "n3"].map(|name| join_durably(directory, name, &first));
     wait_for_replicas(&first);
     third.end_by(Signal::KILL);
     first.map_with(Epoch(0), |map| {
         map.shards.iter().all(|shard| shard.owner.is_some_and(|(owner, _)| owner != third.id))
     });
-    // A forward begins without the member, also again. Its port is freed only with all.
-    for _ in 0..2 {
-        first.output("forward add web external=198.19.0.1:8080 inside=10.0.0.5");
+    [first, second]
+}
+
+#[test]
+fn forwards_change_without_a_member_and_free_their_ports_with_it() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [first, _second] = two_of_three(scratch.path());
+    let blocks = |pools: &Value| pools["pools"][0]["blocks"].as_u64().unwrap();
+    let change = |words: &str| {
+        let said = first.printed(words);
+        assert!(!said.contains("wait for n3"), "{said}");
         wait_for_pools(&first, |pools| is_empty(&pools["waiting_forwards"]));
-        first.output("forward remove web");
-        assert!(first.printed("nat pools --interval 0").contains("waits for n3"));
-    }
+        blocks(&first.json("nat pools --interval 0").1)
+    };
+    let all = blocks(&first.json("nat pools --interval 0").1);
+    assert_eq!(change("forward add web external=198.19.0.1:8080 inside=10.0.0.5"), all - 1);
+    // The member may be paused, and would then still translate the old port.
+    assert_eq!(change("forward change web external=198.19.0.1:9090"), all - 2);
+    assert_eq!(change("config undo"), all - 2);
+    assert!(first.printed("forward list").contains("8080"));
+    assert_eq!(change("forward remove web"), all - 2);
+    let _third = join_durably(scratch.path(), "n3", &first);
+    wait_for_pools(&first, |pools| blocks(pools) == all);
+}
+
+#[test]
+fn a_change_of_addresses_names_the_member_that_it_waits_for() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let file = directory.join("settings.toml");
+    let [first, _second] = two_of_three(directory);
     edit(&first, &file, OLD, NEW);
     let applied = first.printed(&format!("config apply {}", file.display()));
     assert!(applied.contains("external addresses waits for n3"), "{applied}");
@@ -221,7 +246,7 @@ fn a_change_of_addresses_names_the_member_that_it_waits_for() {
         assert!(pools.contains(part), "{part:?} is not in {pools}");
     }
 
-    let mut third = joins("n3");
+    let mut third = join_durably(directory, "n3", &first);
     wait_for_pools(&first, |pools| is_empty(&pools["closing"]));
     // The ports that have passed to other slots are a last version of the pools.
     // It may follow the one that closes the addresses.

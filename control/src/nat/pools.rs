@@ -6,9 +6,9 @@ use crate::numbers;
 use crate::store::requests::{OwnedShard, flow_shards};
 use nearstate_nf_node::config::address_plan::AddressPlan;
 use nearstate_nf_node::config::tenant::Tenant;
-use nearstate_placement::Map;
 use nearstate_placement::messages::questions::{Answer, Question};
 use nearstate_placement::messages::store_api::{HeldPool, HeldPools};
+use nearstate_placement::{Map, Member};
 use nearstate_store::pools::block_journal::BlockShare;
 use nearstate_store::{PoolId, ShardId};
 use serde::Serialize;
@@ -18,8 +18,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use utoipa::ToSchema;
 
-/// Within this time shards get pools that need not wait for a silent member.
-const ORDER_TIME: Duration = Duration::from_millis(500);
+/// After this time pools count as waiting. Nodes of release 0.3.0 do not report that.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Pause between two questions about the version of the pools.
+const ORDER_PAUSE: Duration = Duration::from_millis(50);
 
 /// The use of all pools.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, ToSchema)]
@@ -265,33 +267,40 @@ impl ClusterClient {
         Ok(add_up(&self.port_counts(&self.map().await?).await.shards).into_values().collect())
     }
 
-    /// Returns the silent members if a shard lacks the newest pools. Shards get them only when all
-    /// members know the addresses.
+    /// Returns the silent members if the newest pools wait for them. Shards get new addresses only
+    /// when all members know these.
     pub(crate) async fn addresses_wait_for(&self) -> Vec<String> {
-        let find = async || {
+        let find = async {
             let wanted = self.address_plan().await.filter(|plan| plan.version > 0)?.version;
             let members = self.levels(&Question::Levels {}).await.ok()?.members;
             let silent = members.into_iter().filter(|it| it.level.is_none());
             let silent: Vec<String> = silent.map(|it| it.member).collect();
             let map = self.map().await.ok().filter(|_| !silent.is_empty())?;
-            for member in map.alive().filter(|it| !silent.contains(&it.label())).collect::<Vec<_>>()
-            {
+            let others = Vec::from_iter(map.alive().filter(|it| !silent.contains(&it.label())));
+            self.do_pools_wait(&others, wanted).await.then_some(silent)
+        };
+        find.await.unwrap_or_default()
+    }
+
+    /// Asks members until all have this version of the pools, or one reports that it must wait.
+    async fn do_pools_wait(&self, members: &[&Member], wanted: u64) -> bool {
+        let deadline = Instant::now() + ORDER_TIMEOUT;
+        loop {
+            let mut is_behind = false;
+            for member in members {
                 let Ok(report) = self.status_of(To::member(member)).await else { continue };
-                if report
-                    .counters
-                    .iter()
-                    .any(|(name, has)| name == "pools_version" && *has < wanted)
-                {
-                    return Some(silent);
+                for (name, version) in &report.counters {
+                    if name == "waiting_pools" && *version >= wanted {
+                        return true;
+                    }
+                    is_behind |= name == "pools_version" && *version < wanted;
                 }
             }
-            None
-        };
-        if find().await.is_none() {
-            return Vec::new();
+            if !is_behind || Instant::now() >= deadline {
+                return is_behind;
+            }
+            sleep(ORDER_PAUSE).await;
         }
-        tokio::time::sleep(ORDER_TIME).await;
-        find().await.unwrap_or_default()
     }
 
     async fn measure(&self, map: &Map) -> Measurement {

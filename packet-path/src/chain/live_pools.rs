@@ -63,12 +63,12 @@ impl SettingsInForce<'_> {
     }
 
     /// Returns a row with closing addresses, reserved blocks and limits of the settings in force.
-    fn with_rules(&self, row: PoolSpec) -> PoolSpec {
+    fn with_rules(&self, row: PoolSpec, tables: &PortTables) -> PoolSpec {
         let nat = row.nat().0;
         let closing = addresses_of(&self.plan.closing).chain(addresses_of(&self.plan.lost));
         let (blocks, second) = self.limits(nat);
         row.with_closing(closing)
-            .with_reserved(section(self.newest, nat).forwarded())
+            .with_reserved(section(self.newest, nat).forwarded().chain(tables.kept()))
             .with_blocks_per_holder_max(blocks)
             .with_second_address(second)
     }
@@ -126,7 +126,7 @@ impl PoolParts<'_> {
             });
             for row in core::iter::once(Ok(pool.clone())).chain(later) {
                 let row = row.and_then(|row| self.tables.applied_to(row));
-                pools.push(self.settings.with_rules(row.map_err(PoolSetError::from)?));
+                pools.push(self.settings.with_rules(row.map_err(PoolSetError::from)?, self.tables));
             }
         }
         Ok(pools)

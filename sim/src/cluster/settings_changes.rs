@@ -72,6 +72,9 @@ impl Cluster {
         if *denies {
             return Some(format!("version {newest} of the settings denies flows"));
         }
+        if self.simulation.processes().any(|(_, process)| process.keeps_ports()) {
+            return Some("the ports of earlier forwards are still reserved".to_owned());
+        }
         let is_old = |process: &&Process| process.settings_versions().any(|it| it != *newest);
         let old = self.simulation.processes().map(|(_, process)| process).find(is_old)?;
         Some(format!("{} has not loaded version {newest} of the settings", old.node()))

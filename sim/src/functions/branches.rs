@@ -65,6 +65,7 @@ impl Branched {
 
 impl Script for Branched {
     fn documents(&self) -> Vec<String> {
+        // The second forward moves between blocks of the pool, also while members are down.
         let document = |weight: u16| {
             let backends = format!(
                 "backends = [{{ endpoint = '{BACKEND}', weight = {weight} }}, \
@@ -75,7 +76,9 @@ impl Script for Branched {
                 "[chain]\nfunctions = ['firewall', 'nat', 'load-balancer']\n\
                  firewall.rules = ['allow in any']\n[chain.nat]\naddresses = ['198.19.0.0/28']\n\
                  [[chain.nat.static]]\nprotocol = 'tcp'\nexternal = '198.19.0.2:500-503'\n\
-                 inside = '{BACKEND}'\n[chain.load_balancer]\ntable_size = 1009\n\
+                 inside = '{BACKEND}'\n[[chain.nat.static]]\nprotocol = 'udp'\n\
+                 external = '198.19.0.3:9{weight}00'\ninside = '10.0.3.1:1'\n\
+                 [chain.load_balancer]\ntable_size = 1009\n\
                  [[chain.load_balancer.service]]\nprotocol = 'tcp'\naddress = '{WEB}'\n{backends}\n\
                  [[chain.load_balancer.service]]\nprotocol = 'udp'\naddress = '{WITH_SOURCE_NAT}'\n\
                  source_nat = '10.0.9.1'\n{backends}"

@@ -21,6 +21,7 @@ use crate::world::host::{BackgroundTask, Host};
 use crate::world::network::Port;
 use futures::future::BoxFuture;
 use nearstate_nf_node::SteeredChain;
+use nearstate_nf_node::config::port_tables::PortTables;
 use nearstate_nf_node::kernel_path::StandIn;
 use nearstate_nf_node::service::join::identify::Identity;
 use nearstate_nf_node::service::join::identity_file::Life as NodeLife;
@@ -187,6 +188,13 @@ impl Process {
     /// Returns the records that this node knows, once it has started.
     pub(crate) fn records(&self) -> Option<Arc<Records>> {
         Some(self.state.half.get()?.view().records())
+    }
+
+    /// Whether the settings that this node knows keep ports of earlier forwards reserved.
+    pub(crate) fn keeps_ports(&self) -> bool {
+        let tables = |plan: &str| PortTables::from_text(plan).expect("the cluster has written it");
+        let plan = self.state.half.get().map(|half| half.view().settings().address_plan.clone());
+        plan.is_some_and(|plan| tables(&plan).kept().len() > 0)
     }
 
     pub(crate) fn feeds(&self) -> Option<Arc<Pages>> {

@@ -170,15 +170,15 @@ new_gateway() {
   on n3 'nearstate forward change web inside=10.0.0.7:7000 from=192.0.2.1'
   test "$(calls server 192.0.2.2 443)" = '192.0.2.1 10.0.0.7'
   test "$(calls client 192.0.2.1 7000)" = '192.0.2.2 192.0.2.1'
-    on n3 'nearstate forward add low external=2000 inside=10.0.0.7:7000 from=none'
+  on n3 'nearstate forward add low external=2000 inside=10.0.0.7:7000 from=none'
   calls server 192.0.2.2 2000
   kill -KILL "$(ip netns pids n1)"
   on n3 'nearstate forward add high external=8080 inside=10.0.0.7:7000 from=none'
   calls server 192.0.2.2 8080
-  on n2 'nearstate forward change high external=9090 --confirm-within 5m' 2>&1 | grep 'wait for n1'
+  on n2 'nearstate forward change high external=9090 --confirm-within 5m'
+  calls server 192.0.2.2 9090
   on n3 'nearstate config rollback'
   calls server 192.0.2.2 8080
-
 }
 
 # Becomes the systemd of n1. It knows only the unit, and changes nothing outside its namespaces.

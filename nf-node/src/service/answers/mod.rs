@@ -105,6 +105,7 @@ impl Answers {
             has_unusable_settings: false.into(),
             lacks_chain: tokio::sync::watch::Sender::new(false),
             is_bypassed: false.into(),
+            waiting_pools: 0.into(),
             measuring: tokio::sync::Mutex::default(),
             pipes: OnceLock::new(),
             load: LoadState::default(),

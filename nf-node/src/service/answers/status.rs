@@ -27,6 +27,8 @@ pub(super) fn report(state: &NodeState, counts: &NodeCounts) -> StatusReport {
         counters.push(("drained".to_owned(), 1));
     }
     counters.extend(state.pools_version().map(|version| ("pools_version".to_owned(), version)));
+    let waiting = state.waiting_pools.load(std::sync::atomic::Ordering::Relaxed);
+    counters.extend((waiting > 0).then(|| ("waiting_pools".to_owned(), waiting)));
     counters.extend(replica_leases(state).map(|name| (name, 1)));
     // A report has room for fewer counters than a router has gateways. So these come last.
     counters.sort_by_key(|(name, _)| name.starts_with("next_hop_silent:"));

@@ -13,12 +13,14 @@
 //!    forward is in force.
 //! 4. It asks for the ports that have drained, and changes the plan so that they pass to their new
 //!    slots ([`crate::config::port_tables`]). That begins the steps again.
+//! 5. It frees the blocks of earlier forwards, once all members process packets without these.
 //!
 //! Each step can be repeated, so another node can continue at any time.
 
 use super::cluster_level::ask_levels;
 use super::ordered_pools::PoolOrder;
 use super::port_passing;
+use crate::chain::live_pools::{PoolParts, SettingsInForce};
 use crate::config::address_plan::{AddressPlan, Addresses, addresses_of};
 use crate::config::port_tables::{Drained, PortTables};
 use crate::config::static_mapping::StaticConfig;
@@ -32,7 +34,7 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use core::time::Duration;
 use nearstate_placement::Map;
 use nearstate_placement::messages::questions::{
-    Answer, ClosingMappings, PortsLeft, Question, RESERVED_PORTS_TOLD_MAX,
+    Answer, ClosingMappings, MemberLevel, PortsLeft, Question, RESERVED_PORTS_TOLD_MAX,
 };
 use nearstate_placement::system::settings::{Settings, SettingsCommand, SettingsReply};
 use nearstate_store::host::clock::{boot_now, wall_ms};
@@ -41,6 +43,7 @@ use nearstate_store::pools::port_class;
 use nearstate_store::{ShardId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Pause before the next look at members and mappings.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -102,10 +105,11 @@ async fn keep(state: &NodeState, settings: &Arc<Settings>, done: &mut Done) -> R
     state.cluster.running_store()?;
     if !state.cluster.owns_system_shard() {
         *done = Done::default();
+        state.waiting_pools.store(0, Ordering::Relaxed);
         return Ok(());
     }
     let plan = AddressPlan::from_text(&settings.address_plan).map_err(Refusal::for_good)?;
-    let tables = PortTables::from_text(&settings.address_plan).map_err(Refusal::for_good)?;
+    let mut tables = PortTables::from_text(&settings.address_plan).map_err(Refusal::for_good)?;
     let slots = state.cluster.view.map().slots;
     let pause = drain_pause(settings);
     let searches = tables.is_draining() && done.searched.is_none_or(|last| is_over(last, pause));
@@ -113,12 +117,7 @@ async fn keep(state: &NodeState, settings: &Arc<Settings>, done: &mut Done) -> R
         done.searched = Some(boot_now());
     }
     if done.pools < plan.version {
-        let order = PoolOrder::of(state, settings.clone()).await?;
-        if !order.only_reserves() {
-            check_members(state, settings).await?;
-        }
-        order.record(state).await?;
-        order_pools_by_map(&state.cluster, settings).await?;
+        order_new_pools(state, settings).await?;
         done.pools = plan.version;
         tracing::info!(version = plan.version, "all shards give out ports by the new addresses");
     } else if searches && pause == DRAIN_PAUSE_MAX {
@@ -138,6 +137,10 @@ async fn keep(state: &NodeState, settings: &Arc<Settings>, done: &mut Done) -> R
         if next != settings.address_plan {
             return replace_plan(&state.cluster, settings.number(), next).await;
         }
+    }
+    if tables.free_blocks() && late_member(state, settings).await.is_none() {
+        let plan = AddressPlan { version: settings.number() + 1, ..plan };
+        return replace_plan(&state.cluster, settings.number(), tables.text_with(&plan)).await;
     }
     needed.map_or(Ok(()), |address| {
         Err(Refusal::for_now(format!(
@@ -177,14 +180,26 @@ fn drain_pause(settings: &Settings) -> Duration {
     DRAIN_PAUSE_MAX.min(age / 4)
 }
 
-/// Checks that all members decide by these settings.
-async fn check_members(state: &NodeState, settings: &Settings) -> Result<(), Refusal> {
-    let members = ask_levels(state, &state.cluster.view.map()).await;
-    if let Some(late) = members.iter().find(|member| member.settings < settings.number()) {
-        let reason = format!("{} does not decide by the newest settings", late.member);
-        return Err(Refusal::for_now(reason));
+/// Returns a member that does not decide by these settings, if possible a silent one.
+async fn late_member(state: &NodeState, settings: &Settings) -> Option<MemberLevel> {
+    let members = ask_levels(state, &state.cluster.view.map()).await.into_iter();
+    members.filter(|it| it.settings < settings.number()).min_by_key(|it| it.level.is_some())
+}
+
+/// Orders new pools, once all members know them or if they only reserve ports.
+async fn order_new_pools(state: &NodeState, settings: &Arc<Settings>) -> Result<(), Refusal> {
+    let order = PoolOrder::of(state, settings.clone()).await?;
+    if !order.only_reserves()
+        && let Some(MemberLevel { member, level, .. }) = late_member(state, settings).await
+    {
+        if level.is_none() {
+            state.waiting_pools.store(settings.number(), Ordering::Relaxed);
+        }
+        return Err(Refusal::for_now(format!("{member} does not decide by the newest settings")));
     }
-    Ok(())
+    state.waiting_pools.store(0, Ordering::Relaxed);
+    order.record(state).await?;
+    order_pools_by_map(&state.cluster, settings).await
 }
 
 /// Orders the pools of these settings in all shards of the map.
@@ -227,6 +242,14 @@ fn next_plan(settings: &Settings, found: Found, slots: u32) -> Result<String, St
     let mut tables = now.tables.after_draining(&rows, &plan, &now.newest, found.drained);
     if found.is_overdue {
         tables = tables.with_other_ports(&rows, &plan, &now.newest);
+    }
+    let parts = PoolParts {
+        settings: SettingsInForce { plan: &plan, ..now.parts().settings },
+        tables: &tables,
+    };
+    if tables.kept().len() > 0 && parts.shard_pools(slots).is_err() {
+        // The ports pass once the kept blocks are free.
+        tables = now.tables.clone();
     }
     if tables != now.tables {
         plan.version = settings.number() + 1;
@@ -291,7 +314,7 @@ async fn replace_plan(cluster: &Cluster, after: u64, address_plan: String) -> Re
         SettingsReply::Done { version, .. } => {
             let closing = next.closing.len();
             let waiting = next.waiting.len();
-            tracing::info!(version, closing, waiting, "mappings of external addresses have ended");
+            tracing::info!(version, closing, waiting, "the plan of external addresses has changed");
             Ok(())
         }
         // The settings have changed meanwhile. The next look uses the new ones.

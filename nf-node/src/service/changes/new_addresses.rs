@@ -1,6 +1,7 @@
 //! Plans the external addresses of new settings, in the way that the cluster's level allows.
 
 use super::new_functions::check_level;
+use super::ordered_pools;
 use crate::chain::live_pools::{LivePoolsError, PoolParts, SettingsInForce};
 use crate::config::address_plan::AddressPlan;
 use crate::config::chain::ChainConfig;
@@ -31,11 +32,23 @@ pub(crate) fn plan_for(
         let planned = |plan| Planned { plan, tables: tables.clone(), effects: Vec::new() };
         plan.next(first, (old, new), number).map(planned)
     };
-    let planned = planned.map_err(Refusal::for_good)?;
+    let mut planned = planned.map_err(Refusal::for_good)?;
+    if level >= ordered_pools::LEVEL {
+        planned.tables.keep_blocks(old, new);
+    }
     // Nodes make this chain once no forward waits for its port. The earlier ones are parts of it.
-    let settled = AddressPlan { waiting: Vec::new(), ..planned.plan.clone() };
-    let settings = SettingsInForce { newest: new, plan: &settled, ..now.parts().settings };
-    match (PoolParts { settings, tables: &planned.tables }).chain(slots) {
+    let settled_chain = |Planned { plan, tables, .. }: &Planned| {
+        let settled = AddressPlan { waiting: Vec::new(), ..plan.clone() };
+        let settings = SettingsInForce { newest: new, plan: &settled, ..now.parts().settings };
+        PoolParts { settings, tables }.chain(slots)
+    };
+    let mut chain = settled_chain(&planned);
+    // Old and new blocks together may be too many. The new pools then wait for all members.
+    if chain.is_err() && planned.tables.free_blocks() {
+        planned.plan.version = number;
+        chain = settled_chain(&planned);
+    }
+    match chain {
         Ok(chain) => check_level(level, new, &chain).map(|()| planned),
         Err(error) if has_tables => Err(Refusal::for_good(error)),
         Err(error) => Err(Refusal::for_good(with_way_out(&error, slots))),

@@ -1,9 +1,9 @@
 //! The record of the pools that were last ordered, by which a forward need not wait for a member.
 //!
 //! **Invariant:** Without all members, an order only reserves further ports (P5). A paused member
-//! would still translate a freed port for its old forward. The record changes before the order, so
-//! the next owner knows all that shards may have. Test:
-//! `a_change_of_addresses_names_the_member_that_it_waits_for`.
+//! would still translate a freed port for its old forward. So the plan keeps such blocks reserved
+//! until all members follow. The record changes before the order, so the next owner knows all that
+//! shards may have. Test: `forwards_change_without_a_member_and_free_their_ports_with_it`.
 
 use crate::config::address_plan::AddressPlan;
 use crate::config::port_tables::PortTables;
@@ -20,8 +20,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const KEY: &str = "transient/nat/ordered-pools";
-/// Below this level, an owner may order pools without the record.
-const LEVEL: u32 = 3;
+/// Below this level, an owner may order pools without the record, and no plan keeps blocks.
+pub(super) const LEVEL: u32 = 3;
 /// A record has no room for more blocks. Changes then wait for all members.
 const RESERVED_MAX: usize = 1024;
 

@@ -28,7 +28,7 @@ use crate::state::cluster::LocalShard;
 use nearstate_placement::Side;
 use nearstate_placement::timing_bounds::TimingBounds;
 use nearstate_store::{ShardId, TenantId, Time};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 /// This program's release.
@@ -51,6 +51,8 @@ pub(crate) struct NodeState {
     pub(crate) lacks_chain: tokio::sync::watch::Sender<bool>,
     /// Whether the host forwards the node's packets itself.
     pub(crate) is_bypassed: AtomicBool,
+    /// The version of the settings with pools that wait for a silent member, or 0.
+    pub(crate) waiting_pools: AtomicU64,
     /// Held while the load of the slots is measured.
     pub(crate) measuring: tokio::sync::Mutex<()>,
     /// Set once the packet threads run. The node answers others before that.

@@ -32,7 +32,7 @@ use core::net::Ipv4Addr;
 use core::ops::Range;
 use families::{Family, division, families};
 use nearstate_store::pools::RUNS_MAX;
-use nearstate_store::pools::spec::{BLOCK_PORTS, PoolSpecError};
+use nearstate_store::pools::spec::{BLOCK_PORTS, FIRST_PORT, PoolSpecError};
 use nearstate_store::{PoolId, PoolSpec};
 use pieces::{Grounds, Pieces};
 use serde::{Deserialize, Serialize};
@@ -54,11 +54,36 @@ pub const fn are_possible(level: u32, slots: u32) -> bool {
     level >= TABLES_LEVEL && slots <= SLOTS_WITH_TABLES_MAX
 }
 
-/// The tables of the rows that have one.
+/// The tables of the rows that have one, and the blocks that no slot gives out for now.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortTables {
     #[serde(default, rename = "ports", skip_serializing_if = "Vec::is_empty")]
     tables: Vec<Table>,
+    /// From level 3 on.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    kept: BTreeSet<KeptBlock>,
+}
+
+/// A block that stays reserved without a forward, until no member can translate it any longer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct KeptBlock {
+    address: Ipv4Addr,
+    /// Its first port.
+    port: u16,
+}
+
+/// Returns the blocks that forwards take from the pools.
+fn forwarded_blocks(config: &ChainConfig) -> BTreeSet<KeptBlock> {
+    let mut blocks = BTreeSet::new();
+    for nat in NATS.map(|nat| section(config, nat)) {
+        let addresses = nat.all_addresses();
+        let taken =
+            nat.forwarded().filter(|(at, port)| *port >= FIRST_PORT && addresses.contains(at));
+        blocks.extend(
+            taken.map(|(address, port)| KeptBlock { address, port: port - port % BLOCK_PORTS }),
+        );
+    }
+    blocks
 }
 
 /// Ports of a pool that their shard neither gives out nor uses.
@@ -104,6 +129,24 @@ impl PortTables {
     #[inline]
     pub fn text_with(&self, plan: &AddressPlan) -> String {
         plan.to_text() + &toml::to_string(self).expect("plain values can be written as TOML")
+    }
+
+    /// Returns the first endpoint of each block that stays reserved without a forward.
+    #[doc(hidden)]
+    pub fn kept(&self) -> impl ExactSizeIterator<Item = (Ipv4Addr, u16)> {
+        self.kept.iter().map(|block| (block.address, block.port))
+    }
+
+    /// Keeps the blocks reserved that lose their last forward by a change.
+    #[doc(hidden)]
+    pub fn keep_blocks(&mut self, old: &ChainConfig, new: &ChainConfig) {
+        self.kept = &(&self.kept | &forwarded_blocks(old)) - &forwarded_blocks(new);
+    }
+
+    /// Frees the kept blocks, and returns whether there were any. Shards then need new pools.
+    #[doc(hidden)]
+    pub fn free_blocks(&mut self) -> bool {
+        !core::mem::take(&mut self.kept).is_empty()
     }
 
     /// Returns a row with its table, if it has one.
@@ -170,6 +213,8 @@ impl PortTables {
                 next.share_anew(Family { rows: vec![&row], ..Family::default() }, after, false)?;
             }
         }
+        // The rows of several uplinks or pools may change alike.
+        next.effects.dedup();
         Ok(next)
     }
 

@@ -26,8 +26,15 @@ const ENDED: Path = Path {
     to: Host::Servers,
     destination: "192.0.2.10:7002",
 };
-/// The longest wait for its handshake, and for each of its resets.
-const ENDED_TIMEOUT: Duration = Duration::from_secs(20);
+/// The connection through the forward that the change `forward` has moved.
+const FORWARDED: Path = Path {
+    from: Host::Servers,
+    source: "192.0.2.10",
+    to: Host::Clients,
+    destination: "203.0.113.18:7004",
+};
+/// The longest wait for a handshake, and for each reset.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct Change {
     pub(super) name: &'static str,
@@ -43,6 +50,7 @@ pub(super) type Action = fn(&mut Runner<'_>, Target) -> Result<String, LabError>
 pub(super) const CHANGES: &[Change] = &[
     Change { name: "rule", needs_all_nodes: false, run: change_rule },
     Change { name: "set", needs_all_nodes: false, run: change_set },
+    Change { name: "forward", needs_all_nodes: false, run: change_forward },
     Change { name: "backends", needs_all_nodes: false, run: apply_settings },
     Change { name: "addresses", needs_all_nodes: true, run: apply_settings },
     Change { name: "tenants", needs_all_nodes: false, run: change_tenants },
@@ -70,6 +78,16 @@ fn change_set(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
     let verb = if runner.variant.denies_by("set") { "add" } else { "remove" };
     let words = format!("sets {verb} listed {LISTED_HOST}");
     runner.operator.run(&words).map(|_| words)
+}
+
+/// Adds a forward with its rule, moves it, calls it, and removes it.
+fn change_forward(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
+    let _listener = FORWARDED.listen(runner.lab)?;
+    runner.operator.run("forward add passing external=203.0.113.18:7005 inside=10.1.0.15:7004")?;
+    runner.operator.run(&format!("forward change passing external={}", FORWARDED.destination))?;
+    FORWARDED.connect(runner.lab, 0, TIMEOUT)?;
+    runner.operator.run("forward remove passing")?;
+    Ok("a forward was added, moved, called and removed".to_owned())
 }
 
 fn change_tenants(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
@@ -143,13 +161,13 @@ fn back_up(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
 /// Ends an idle connection, and waits for the resets of both ends.
 fn end_connection(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
     let listener = ENDED.listen(runner.lab)?;
-    let client = ENDED.connect(runner.lab, 0, ENDED_TIMEOUT)?;
+    let client = ENDED.connect(runner.lab, 0, TIMEOUT)?;
     let accepted = listener.set_nonblocking(false).and_then(|()| listener.accept());
     let (server, _) = accepted.map_err(LabError::socket)?;
     let source = client.local_addr().map_err(LabError::socket)?;
     runner.operator.run(&format!("end tcp {source} {}", ENDED.destination))?;
     for (name, mut end) in [("client", client), ("server", server)] {
-        let read = end.set_read_timeout(Some(ENDED_TIMEOUT)).and_then(|()| end.read(&mut [0]));
+        let read = end.set_read_timeout(Some(TIMEOUT)).and_then(|()| end.read(&mut [0]));
         if !read.as_ref().is_err_and(|error| error.kind() == ErrorKind::ConnectionReset) {
             return Err(LabError::Failed(format!("the {name} of {source} got no reset: {read:?}")));
         }

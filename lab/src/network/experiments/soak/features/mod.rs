@@ -292,7 +292,7 @@ const NAT: Feature = Feature {
         let network = |at: usize| (variant.count("addresses") + at) % 3 * 4;
         let addresses = [0, 1].map(|at| format!("203.0.113.{}/30", network(at)));
         format!(
-            "[chain.nat]\naddresses = {addresses:?}\nstatic = [\n\
+            "[chain.nat]\naddresses = {addresses:?}\nrefuses_direct_calls = true\nstatic = [\n\
              {{ protocol = 'tcp', external = '203.0.113.18:80', inside = '10.20.0.2:80' }},\n\
              {{ protocol = 'tcp', external = '203.0.113.18:8080', inside = '10.20.0.2:80' }},\n\
              {{ protocol = 'tcp', external = '203.0.113.18:7000', inside = '10.20.0.2:7000' }},\n\
