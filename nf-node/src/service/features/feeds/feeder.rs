@@ -14,8 +14,8 @@ use futures::FutureExt;
 use futures::future::join_all;
 use nearstate_placement::system::pages::{PageChange, Pages};
 use nearstate_store::{NodeId, TenantId};
-use std::sync::{Arc, OnceLock};
-use tokio::runtime::{Builder, Runtime};
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::runtime::{Builder, Handle};
 use tokio::time::timeout;
 
 /// The place of the feeding node among the probers.
@@ -83,14 +83,30 @@ impl Feeder<'_> {
 }
 
 /// `default` has its own threads, and all further tenants share the others.
-fn runtime_of(tenant: TenantId) -> Result<&'static Runtime, String> {
-    static ALL: [OnceLock<std::io::Result<Runtime>>; 2] = [const { OnceLock::new() }; 2];
-    let started = ALL[usize::from(tenant != DEFAULT)].get_or_init(|| {
-        let mut builder = Builder::new_multi_thread();
-        builder.worker_threads(1).max_blocking_threads(THREADS_MAX);
-        builder.thread_name("feeds").enable_all().build()
-    });
-    started.as_ref().map_err(|error| format!("no thread starts: {error}"))
+pub(super) fn runtime_of(tenant: TenantId) -> Result<Handle, String> {
+    static ALL: [Mutex<Option<Handle>>; 2] = [const { Mutex::new(None) }; 2];
+    let mut own =
+        ALL[usize::from(tenant != DEFAULT)].lock().unwrap_or_else(PoisonError::into_inner);
+    // A failure is not kept: the host may have room again at the next attempt.
+    let started = own.take().map_or_else(start_runtime, Ok);
+    Ok(own.insert(started.map_err(|error| format!("no thread starts: {error}"))?).clone())
+}
+
+/// A runtime with threads of its own would panic if the host refuses one.
+fn start_runtime() -> std::io::Result<Handle> {
+    let (sender, started) = std::sync::mpsc::channel();
+    let work = move || {
+        let mut builder = Builder::new_current_thread();
+        match builder.max_blocking_threads(THREADS_MAX).thread_name("feeds").enable_all().build() {
+            Ok(runtime) => {
+                drop(sender.send(Ok(runtime.handle().clone())));
+                runtime.block_on(core::future::pending::<()>());
+            }
+            Err(error) => drop(sender.send(Err(error))),
+        }
+    };
+    std::thread::Builder::new().name("feeds".to_owned()).spawn(work)?;
+    started.recv().map_err(std::io::Error::other)?
 }
 
 /// Waits a moment until this node's pipes have a revision of a tenant's feeds.

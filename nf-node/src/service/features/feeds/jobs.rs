@@ -2,7 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "the edge: waits between two sweeps")]
 
 use super::downloads::DownloadJob;
-use super::feeder::{Feeder, RANK};
+use super::feeder::{Feeder, RANK, runtime_of};
 use super::lookups::LookupJob;
 use super::timed;
 use crate::config::feeds::{FEEDS, FeedId};
@@ -65,6 +65,14 @@ fn is_feeder(node: &NodeState) -> bool {
     probers(&node.cluster).get(RANK) == Some(&node.cluster.me)
 }
 
+/// Each node has the threads and descriptors of all jobs, so that a failover needs no further ones.
+fn start_threads(jobs: &BTreeMap<FeedId, Job>) {
+    for (id, _) in jobs.iter().filter(|(_, job)| **job != Job::Expiry && !world::is_simulated()) {
+        // The job tries again, and reports a failure.
+        let _ = runtime_of(id.tenant);
+    }
+}
+
 /// Never ends.
 pub(super) async fn run(feeder: Feeder<'_>) {
     // The node's state has all senders, so the waits of this file cannot fail.
@@ -79,7 +87,11 @@ async fn run_jobs(feeder: Feeder<'_>) {
     let mut known = BTreeMap::<FeedId, (Job, AbortHandle)>::new();
     let mut running = FuturesUnordered::new();
     loop {
-        let wanted = if is_feeder(node) { jobs_of(&node.served()) } else { BTreeMap::new() };
+        let mut wanted = jobs_of(&node.served());
+        start_threads(&wanted);
+        if !is_feeder(node) {
+            wanted.clear();
+        }
         let outdated = known.extract_if(.., |id, (job, _)| wanted.get(id) != Some(job));
         outdated.for_each(|(_, (_, handle))| handle.abort());
         for (id, job) in wanted {
