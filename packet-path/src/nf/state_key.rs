@@ -86,6 +86,7 @@ impl KeyKind {
 
     /// Returns the kind of a key, or `None` if no network function uses such keys.
     #[must_use]
+    #[inline]
     pub fn of(key: &Key) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as u8 == key.kind())
     }

@@ -322,6 +322,7 @@ impl Parking {
     }
 
     /// Returns the answers of the packet in a place.
+    #[inline]
     pub(super) fn answers(&self, place: u32) -> KnownAnswers<'_> {
         let place = place as usize;
         KnownAnswers { rows: &self.answers[..self.places[place].answers.into()], place }

@@ -153,7 +153,7 @@ impl RuleSet {
     }
 
     /// Returns whether a lateral flow stays within one zone, or `None` for other flows.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn stays_in_zone(&self, tuple: &FlowTuple) -> Option<bool> {
         let zones = self.zones.as_ref()?;
         let from = &tuple.source.address;

@@ -15,9 +15,16 @@ use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Condition, Outcome, Refusal, Time};
 
 impl Extension {
-    /// Adds the counts of a pass, and writes its log lines.
+    /// Adds the counts of a pass, and writes its log lines. Most passes have none.
     #[inline]
     fn count(&self, pass: &Pass, when: When, side: Side, tuple: &FlowTuple, board: &Board) {
+        if !pass.counts.is_empty() || pass.counts_lost > 0 {
+            self.count_all(pass, when, side, tuple, board);
+        }
+    }
+
+    #[inline(never)]
+    fn count_all(&self, pass: &Pass, when: When, side: Side, tuple: &FlowTuple, board: &Board) {
         for count in pass.due(when) {
             self.counts.values.add(count.counter, count.amount);
             if count.is_line {
