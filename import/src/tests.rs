@@ -209,10 +209,31 @@ fn the_only_rule_for_a_forward_gets_its_name() {
 }
 
 #[test]
+fn no_denial_stays_behind_when_a_forward_moves() {
+    let limited = prerouting(&FORWARD.replace("tcp", "ip saddr 192.0.2.9 tcp"));
+    let about_port = |text: &str| {
+        let settings = attempt(text).unwrap().settings;
+        let name = settings.lines().rfind(|it| it.starts_with("name")).unwrap().split('"').nth(1);
+        let own = format!("port 22 name {}\"", name.unwrap());
+        (settings.matches("port 22 name").count(), settings.contains(&own))
+    };
+    assert_eq!(about_port(&(limited.clone() + &forwarding("ct status dnat accept"))), (1, true));
+    // Here a last rule allows all, so the denial is needed, and a move must warn.
+    assert_eq!(about_port(&limited), (2, false));
+}
+
+#[test]
+fn forwards_of_later_addresses_open_no_hairpin() {
+    let all = rules(&(prerouting(FORWARD) + &forwarding("ct status dnat accept")));
+    let at = |start: &str| all.iter().position(|it| it.starts_with(start)).expect(start);
+    assert!(at("deny in any from 192.0.2.2") < at("allow in"), "{all:?}");
+}
+
+#[test]
 fn forwards_translate_their_answers_without_masquerading() {
     let settings = attempt(&prerouting(FORWARD)).unwrap().settings;
     assert!(settings.contains("nat = false") && !settings.contains("untranslated"), "{settings}");
-    let findings = attempt(&prerouting(&FORWARD.replace("tcp", "udp"))).unwrap().findings;
+    let findings = attempt(&prerouting(FORWARD)).unwrap().findings;
     assert!(format!("{findings:?}").contains("the server opens"), "{findings:?}");
 }
 

@@ -5,6 +5,9 @@ use super::edit::ItemChange;
 use super::kinds::ItemKind;
 use super::rules::Target;
 
+const HAIRPINS: &str = "the imported rules no-hairpin stay as they are: they may admit more inside \
+    hosts than you want, or none; check them";
+
 impl ItemChange {
     pub(super) fn warning(&self, old: &str, new: &str) -> Option<String> {
         let (kind, name) = match self.kind {
@@ -17,17 +20,20 @@ impl ItemChange {
             _ => return None,
         };
         let before = Catalogue::read(old).ok()?;
-        let Some(item) = before.find(kind, name) else {
-            before.rule_named("no-hairpin").filter(|_| old != new)?;
-            return Some("the imported rules no-hairpin may keep inside hosts from it".to_owned());
-        };
-        item.keys.get("from").filter(|it| *it == "none" && old != new)?;
+        let item = before.find(kind, name);
         let after = Catalogue::read(new).ok()?.find(kind, name);
+        let [had, has] = [&item, &after].map(|it| it.as_ref().map(|it| it.keys.get("external")));
+        let Some(item) =
+            item.as_ref().filter(|it| it.keys.get("from").is_some_and(|it| it == "none"))
+        else {
+            before.rule_named("no-hairpin").filter(|_| has.is_some() && has != had)?;
+            return Some(HAIRPINS.to_owned());
+        };
         let is_same = after.is_some_and(|it| {
             it.keys.get("from") == item.keys.get("from")
                 && Target::of(kind, &it.keys) == Target::of(kind, &item.keys)
         });
-        (!is_same).then(|| {
+        (!is_same && old != new).then(|| {
             format!(
                 "the {} {name} had no rule of its own, and other rules stay as they are: they may \
                  admit more clients than you want, also directly, or none; check them",

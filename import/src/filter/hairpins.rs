@@ -32,6 +32,7 @@ impl Planner<'_> {
                 .with(Field::Destination, Ranges::of(forwards.iter().map(|it| it.external))),
         ];
         let mut filters = Vec::new();
+        let mut passes_any = false;
         for forward in &forwards {
             let calls = taken(dnat, forward.action, &[from_inside(forward.before())], budget)?;
             if filters.is_empty() && !calls.is_empty() {
@@ -40,6 +41,7 @@ impl Planner<'_> {
             let passed = self.passed(forward, &calls, &filters)?;
             if passed.iter().any(|it| self.combiner.site.forwards(it)) {
                 self.flattener.report.differs(&forward.origin.place, TWO_PASSES);
+                passes_any = true;
             }
             denied = budget.difference(denied, &passed)?;
         }
@@ -49,7 +51,14 @@ impl Planner<'_> {
             ..Origin::default()
         });
         let denied = denied.into_iter().map(|it| it.with(Field::ToZone, Ranges::of([OUTSIDE])));
-        let denied = denied.filter(|it| self.combiner.site.forwards(it));
+        // The second pass has an own source. Its denial also holds for forwards of later addresses.
+        let second = (!passes_any && !forwards.is_empty()).then(|| {
+            let pools: Ranges = self.policy.nat.pools.iter().map(|it| it.addresses).collect();
+            let own = forwards.iter().map(|it| it.external).chain(self.combiner.site.external());
+            Region::of(Field::FromZone, &Ranges::of([OUTSIDE]))
+                .with(Field::Source, pools.or(&Ranges::of(own)))
+        });
+        let denied = denied.chain(second).filter(|it| self.combiner.site.forwards(it));
         Ok(denied.map(|it| Decision::new(it, Action::Drop, &origin)).collect())
     }
 

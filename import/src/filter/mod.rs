@@ -68,8 +68,9 @@ pub(crate) fn settings(
         Planner { flattener, combiner: Combiner { site, budget }, policy: Policy::default() };
     planner.plan_flows()?;
     Stage::ALL.into_iter().filter(|it| it.is_error()).try_for_each(|it| planner.plan_errors(it))?;
-    let policy = planner.policy;
+    let mut policy = planner.policy;
     policy.report_denials(report);
+    policy.remove_idle_guards(site);
     for origin in program.chains.iter().flatten().map(|it| &it.origin) {
         if !origin.is_used.get() && !report.has(&origin.place) {
             report.apart(
@@ -252,6 +253,23 @@ fn as_filter(list: &[Decision], action: Action) -> Vec<Decision> {
 impl Policy {
     fn has_nat(&self) -> bool {
         !self.forwards.is_empty() || !self.nat.pools.is_empty()
+    }
+
+    /// Removes a forward's denials if the last rule denies these flows too. They would stay behind
+    /// when the forward moves.
+    fn remove_idle_guards(&mut self, site: &Site) {
+        for at in (0..self.rules.len()).rev() {
+            let Some((rule, later)) = self.rules[at..].split_first() else { continue };
+            let has_origin =
+                |it: &Forward| rule.origin.iter().any(|own| Rc::ptr_eq(own, &it.origin));
+            let allows = |it: &Decision| {
+                it.accepts() && it.region.and(&rule.region).is_some_and(|it| site.forwards(&it))
+            };
+            if !rule.accepts() && self.forwards.iter().any(has_origin) && !later.iter().any(allows)
+            {
+                self.rules.remove(at);
+            }
+        }
     }
 
     /// Names the statements for which the settings deny first packets that the original passes.

@@ -4,7 +4,7 @@ use super::decisions::{Combiner, Decision};
 use super::forwards::Forward;
 use super::program::{Action, Origin};
 use super::ranges::{Ranges, Span};
-use super::region::{Field, Region, UDP};
+use super::region::{Field, Region};
 use super::site::{OUTSIDE, Site};
 use crate::ImportError;
 use crate::report::Report;
@@ -130,8 +130,7 @@ impl SourceNat {
         for forward in forwards {
             let has_nat = self.zones.meets(&site.zones_of(forward.inside));
             let difference = match forward.ports {
-                // Servers open flows from their own port only with UDP.
-                Some(ports) if ports.protocol == UDP && !has_nat => {
+                Some(_) if !has_nat => {
                     "flows that the server opens from this port get the external endpoint too"
                 }
                 None if has_exempt => {

@@ -5,6 +5,7 @@ use super::decisions::Decision;
 use super::forwards::Forward;
 use super::program::{Action, Program};
 use super::ranges::{Ranges, Span, address_of};
+use super::region::Field;
 use super::selectors::{Selectors, WrittenSet};
 use super::site::Site;
 use crate::toml_text::{Names, comments, list, quoted};
@@ -133,7 +134,7 @@ impl Writer<'_> {
             self.import.files.insert("imported.rules".to_owned(), lines.collect());
             return "\n[chain.firewall]\nrules_file = \"imported.rules\"\n".to_owned();
         }
-        self.give_rules_to_forwards(&policy.forwards);
+        self.give_rules_to_forwards(policy);
         let lines = self
             .rules
             .iter()
@@ -142,13 +143,23 @@ impl Writer<'_> {
     }
 
     /// Makes the only rule for a forward's endpoint a part of it, which then follows its changes.
-    fn give_rules_to_forwards(&mut self, forwards: &[Forward]) {
+    fn give_rules_to_forwards(&mut self, policy: &Policy) {
+        let forwards = &policy.forwards;
         let targets = Vec::from_iter(forwards.iter().map(|it| it.after(&it.before())));
         for ((forward, name), target) in forwards.iter().zip(&self.forward_names).zip(&targets) {
             let is_alone = targets.iter().filter(|it| it.meets(target)).count() == 1;
+            // A denial of further clients would not follow.
+            let is_about = |it: &Decision| {
+                it.region[Field::Destination] == target[Field::Destination]
+                    && it.region.meets(target)
+                    && !it.accepts()
+            };
+            if !is_alone || policy.rules.iter().any(is_about) {
+                continue;
+            }
             let rules = self.rules.iter_mut();
             let mut own = rules.filter_map(|it| Some((as_own_rule(&it.text, forward)?, it)));
-            if let (Some((text, rule)), None, true) = (own.next(), own.next(), is_alone) {
+            if let (Some((text, rule)), None) = (own.next(), own.next()) {
                 rule.text = format!("{text} name {name}");
             }
         }
