@@ -22,7 +22,7 @@ use nearstate_store::{Entry, Key, SlotId, Time};
 use std::sync::Arc;
 
 /// Most functions of the interface in one chain, with the parts of firewall and balancer.
-pub const FUNCTIONS_MAX: usize = 24;
+pub const FUNCTIONS_MAX: usize = 32;
 
 /// A part of a chain.
 #[derive(Debug)]

@@ -1,6 +1,7 @@
 //! Conversations through chains with all shipped features, which share the bounds of one packet.
 
 use super::session::{Host, Mode, Session};
+use crate::extension::TestCluster;
 use crate::functions::branches::hosts::service;
 use crate::functions::expected::test_network::{Network, end};
 use crate::packet::headers::tcp::flags::{ACK, FIN};
@@ -61,4 +62,33 @@ fn all_features_together_pass_the_clients_of_a_service() {
             }
         }
     }
+}
+
+#[test]
+fn all_features_fit_into_a_chain_with_inspection_and_a_nat_for_servers() {
+    let functions = Vec::from_iter(ORDERS[0].split(' ').chain(["feedback"]));
+    let functions = format!("{functions:?}").replace("\"nat\"", "\"ips\", \"nat\"");
+    let forward =
+        |at| format!("{{ protocol = 'tcp', external = '{at}:1', inside = '10.0.0.7:1' }}");
+    let keys =
+        "source_nat = '10.0.0.254'\nmethod = 'least-connections'\naffinity_s = 60\ncheck = {}";
+    let text = format!(
+        "[chain]\nfunctions = {functions}\n{}\
+         ips.rules = ['drop tcp any any -> any any (content:\"secret\"; sid:1;)']\n\
+         rate_limiter.limit = [{{ name = 'all', rate = '1 Gbit/s' }}]\n\
+         firewall.limit = [{{ name = 'l', match = 'in tcp', per = 'source', connections = 9 }}]\n\
+         nat.addresses = ['198.19.0.0/28']\nnat.mapping = 'address-and-port-dependent'\n\
+         nat.static = [{}, {}]\n\
+         nat.pool = [{{ name = 'mail', addresses = ['198.19.2.1'], match = ['out tcp'] }}]\n{}",
+        FEATURES
+            .split_once('\n')
+            .unwrap()
+            .1
+            .replace("rules = [", "rules = ['allow out tcp domain a.test', "),
+        forward("203.0.113.1"),
+        forward("203.0.113.2"),
+        service(SERVICES[0], &["10.0.1.1:80"], keys),
+    );
+    let text = text.replace(":80' }", ":80', max_connections = 9 }");
+    TestCluster::new(&text).unwrap();
 }
