@@ -74,6 +74,8 @@ key-file = {key}
 start = {{ form = {{ shards = {nodes} }} }}
 # The dashboard and the API.
 api = {{ listen = {api} }}
+# For `nearstate ready`. Prometheus on another host needs another address.
+metrics = "127.0.0.1:9464"
 
 # Flows, settings and logins outlast a restart of all hosts.
 durability = "disk"

@@ -102,7 +102,7 @@ from_nftables() {
   on n1 'nearstate config undo'
   on old "$(block take-over 3)"
   for step in 4 5 4; do
-        on old "$(block take-over $step)" | tee said
+    on old "$(block take-over $step)" | tee said
     test $step = 5 || grep -Eq '^([0-9]+) of \1 held' said
     all_answer
   done
@@ -166,6 +166,7 @@ new_gateway() {
   fails expired old "$(on n2 'nearstate invite --expires 1s; sleep 1' | grep -o 'nearstate join .*')"
   test ! -e old/cluster.key
   on n2 'nearstate doctor'
+  on n2 'nearstate ready --to-stop --wait 60s'
   on n2 "$(block items 1; block items 1 | grep -v shop; block items 2)"
   on n3 'nearstate forward change web inside=10.0.0.7:7000 from=192.0.2.1'
   test "$(calls server 192.0.2.2 443)" = '192.0.2.1 10.0.0.7'
