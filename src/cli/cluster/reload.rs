@@ -10,7 +10,7 @@ use nearstate_control::{NodeReload, ReloadScope};
 /// The options of `nearstate reload`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A node applies a changed key file (`key-file`) and a changed address for metrics (`metrics`) at
+A node applies a changed key file (`key-file`), address for metrics (`metrics`) and [router] at
 once. Other changed keys need a restart, or belong to the whole cluster (`nearstate config`). The
 command and the node's log name them. If a file has an error, the node goes on with its old
 settings, and the command shows the error.
