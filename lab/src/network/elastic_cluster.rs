@@ -105,6 +105,8 @@ impl<'a> ElasticCluster<'a> {
             self.view.send_modify(|view| view.on_event(event));
         };
         tokio::select! {
+            // The routers must get the view that ends the work, or they would lack its nodes.
+            biased;
             never = fleet.run(on_event) => match never {},
             ended = self.update_routers() => ended,
             result = work => result,
