@@ -190,11 +190,13 @@ impl Process {
         Some(self.state.half.get()?.view().records())
     }
 
-    /// Whether the settings that this node knows keep ports of earlier forwards reserved.
+    /// Whether ports of earlier forwards are reserved, although no member is silent.
     pub(crate) fn keeps_ports(&self) -> bool {
-        let tables = |plan: &str| PortTables::from_text(plan).expect("the cluster has written it");
-        let plan = self.state.half.get().map(|half| half.view().settings().address_plan.clone());
-        plan.is_some_and(|plan| tables(&plan).kept().len() > 0)
+        let Some(view) = self.state.half.get().map(|half| half.view()) else { return false };
+        let map = view.map();
+        let live = map.members.iter().filter(|member| member.state.is_live()).count();
+        let tables = PortTables::from_text(&view.settings().address_plan);
+        live == map.alive().count() && tables.expect("the cluster has written it").kept().len() > 0
     }
 
     pub(crate) fn feeds(&self) -> Option<Arc<Pages>> {
