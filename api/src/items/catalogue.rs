@@ -30,6 +30,12 @@ pub struct Item {
     pub(super) at: usize,
 }
 
+impl Item {
+    pub(super) fn has_place_of(&self, other: &Self) -> bool {
+        self.list == other.list && self.at == other.at
+    }
+}
+
 impl ItemKind {
     pub(super) const fn lists(self) -> &'static [&'static [&'static str]] {
         match self {

@@ -7,6 +7,7 @@
 mod catalogue;
 mod console;
 mod edit;
+mod hairpins;
 mod kinds;
 mod new_tenant;
 mod rules;
@@ -136,7 +137,7 @@ impl Api {
             let new = change.apply_to(old)?;
             *lock(&preview) = ItemReport {
                 difference: unified_diff(["before", "after"], [old, &new], Some(DIFF_TIMEOUT)),
-                warnings: Vec::from_iter(change.warning(old, &new)),
+                warnings: change.warnings(old, &new),
                 ..ItemReport::default()
             };
             Ok(new)

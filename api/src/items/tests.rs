@@ -1,5 +1,6 @@
 //! Edits of each kind of item, in each layout of a document.
 
+use super::rules::NamedRule;
 use super::*;
 use ItemKind::*;
 use nearstate_nf_node::Chain;
@@ -173,9 +174,40 @@ fn an_item_without_its_own_rule_warns_when_its_flows_change() {
     let warns = |name: &str, key| {
         let order = Order::Change(Forwards.read([key]));
         let change = ItemChange { kind: Forwards, name: name.to_owned(), order };
-        change.warning(document, &change.apply_to(document).unwrap()).is_some()
+        !change.warnings(document, &change.apply_to(document).unwrap()).is_empty()
     };
     let keys = [("inside", "10.0.0.6"), ("from", "192.0.2.7"), ("external", "82")];
     assert_eq!(keys.map(|it| warns("a", it)), [true, true, false]);
     assert_eq!(keys.map(|it| warns("b", it)), [false; 3]);
+}
+
+#[test]
+fn a_new_or_moved_forward_of_an_imported_gateway_gets_no_hairpins() {
+    let document = &mut TABLES.to_owned();
+    edit(document, Forwards, Order::Add, "a | external=192.0.2.2:443 | inside=10.0.3.5");
+    edit(document, Rules, Order::Add, "no-hairpin | rule=deny out tcp to 192.0.2.2 port not 443");
+    let mut denials = |order: fn(Keys) -> Order, name: &str, keys: &[(&str, &str)]| {
+        let order = order(Forwards.read(keys.iter().copied()));
+        let change = ItemChange { kind: Forwards, name: name.to_owned(), order };
+        let new = change.apply_to(document).unwrap();
+        let warnings = change.warnings(document, &new).concat();
+        *document = new;
+        let is_own = |it: &NamedRule| it.name.as_ref().is_some_and(|it| it.contains("hairpin-"));
+        let rules = Catalogue::read(document).unwrap().rules;
+        assert!(!rules.iter().skip_while(|it| is_own(it)).any(is_own), "they come first");
+        let is_named = rules[0].name.as_ref().is_some_and(|it| warnings.ends_with(it));
+        (
+            Vec::from_iter(rules.into_iter().take_while(is_own).map(|it| it.rule)).join("; "),
+            is_named,
+        )
+    };
+    let [old, moved] =
+        ["2 port 443", "3 port 80-81"].map(|it| format!("deny out tcp to 192.0.2.{it}"));
+    assert_eq!(denials(Order::Change, "a", &[("from", "192.0.2.7")]), (String::new(), false));
+    let renamed = [("inside", "10.0.0.5"), ("name", "b")];
+    assert_eq!(denials(Order::Change, "a", &renamed), (old, true));
+    assert_eq!(denials(Order::Change, "b", &[("external", "192.0.2.3:80-81")]), (moved, true));
+    assert_eq!(denials(|_| Order::Remove, "b", &[]), (String::new(), false));
+    let host = [("external", "192.0.2.4"), ("inside", "10.0.0.6")];
+    assert_eq!(denials(Order::Add, "c", &host), ("deny out any to 192.0.2.4".to_owned(), true));
 }

@@ -1,43 +1,81 @@
 //! Warns of rules that decide on an item's flows, and do not follow its change. Pure.
 
-use super::catalogue::Catalogue;
+use super::catalogue::{Catalogue, Item};
 use super::edit::ItemChange;
+use super::hairpins::{Denial, IMPORTED};
 use super::kinds::ItemKind;
 use super::rules::Target;
 
-const HAIRPINS: &str = "the imported rules no-hairpin stay as they are: they may admit more inside \
-    hosts than you want, or none; check them";
-
 impl ItemChange {
-    pub(super) fn warning(&self, old: &str, new: &str) -> Option<String> {
+    pub(super) fn warnings(&self, old: &str, new: &str) -> Vec<String> {
         let (kind, name) = match self.kind {
-            ItemKind::Rules if old.contains("rules_file") => {
-                Catalogue::read(old).ok()?.chain["firewall"].get("rules_file")?;
-                return Some("the rules of `rules_file` stay, and come last".to_owned());
+            ItemKind::Rules => return Vec::from_iter(of_rules_file(old)),
+            ItemKind::Backends => {
+                (ItemKind::Services, self.name.split_once('@').unwrap_or_default().1)
             }
-            ItemKind::Backends => (ItemKind::Services, self.name.split_once('@')?.1),
-            kind if kind.has_rule() => (kind, &*self.name),
-            _ => return None,
+            kind if kind.has_rule() && old != new => (kind, &*self.name),
+            _ => return Vec::new(),
         };
-        let before = Catalogue::read(old).ok()?;
-        let item = before.find(kind, name);
-        let after = Catalogue::read(new).ok()?.find(kind, name);
-        let [had, has] = [&item, &after].map(|it| it.as_ref().map(|it| it.keys.get("external")));
-        let Some(item) =
-            item.as_ref().filter(|it| it.keys.get("from").is_some_and(|it| it == "none"))
-        else {
-            before.rule_named("no-hairpin").filter(|_| has.is_some() && has != had)?;
-            return Some(HAIRPINS.to_owned());
+        let (Ok(before), Ok(after)) = (Catalogue::read(old), Catalogue::read(new)) else {
+            return Vec::new();
         };
-        let is_same = after.is_some_and(|it| {
-            it.keys.get("from") == item.keys.get("from")
-                && Target::of(kind, &it.keys) == Target::of(kind, &item.keys)
+        let old = before.find(kind, name);
+        // A renamed item keeps its place.
+        let is_it = |it: &Item| old.as_ref().is_some_and(|old| old.has_place_of(it));
+        let new = after.find(kind, name).or_else(|| {
+            let all = after.items(kind);
+            let is_removed = all.len() < before.items(kind).len();
+            all.into_iter().find(is_it).filter(|_| !is_removed)
         });
-        (!is_same && old != new).then(|| {
+        let edit = Edit { kind, old, new };
+        edit.of_hairpins(&before).into_iter().chain(edit.of_other_rules()).collect()
+    }
+}
+
+fn of_rules_file(document: &str) -> Option<String> {
+    let document = Some(document).filter(|it| it.contains("rules_file"))?;
+    Catalogue::read(document).ok()?.chain["firewall"].get("rules_file")?;
+    Some("the rules of `rules_file` stay, and come last".to_owned())
+}
+
+/// A forward or a service before and after a change.
+struct Edit {
+    kind: ItemKind,
+    old: Option<Item>,
+    new: Option<Item>,
+}
+
+impl Edit {
+    fn of_hairpins(&self, before: &Catalogue) -> Option<String> {
+        let new = self.new.as_ref()?;
+        if self.kind == ItemKind::Services {
+            before.rule_named(IMPORTED).filter(|_| self.old.is_none())?;
+            return Some(format!(
+                "the imported rules {IMPORTED} do not name the service {}: check which inside \
+                 hosts may call it",
+                new.name
+            ));
+        }
+        let denial = Denial::after(before, self.old.as_ref().map(|it| &it.keys), &new.keys)?;
+        Some(format!(
+            "inside hosts cannot call the forward {}, because the imported rules do not know it; \
+             to leave that to the other rules, remove the rule {}",
+            new.name, denial.name
+        ))
+    }
+
+    fn of_other_rules(&self) -> Option<String> {
+        let has_no_rule = |it: &&Item| it.keys.get("from").is_some_and(|it| it == "none");
+        let old = self.old.as_ref().filter(has_no_rule)?;
+        let target = |it: &Item| Target::of(self.kind, &it.keys);
+        let is_same =
+            self.new.as_ref().filter(has_no_rule).is_some_and(|it| target(it) == target(old));
+        (!is_same).then(|| {
             format!(
-                "the {} {name} had no rule of its own, and other rules stay as they are: they may \
+                "the {} {} had no rule of its own, and other rules stay as they are: they may \
                  admit more clients than you want, also directly, or none; check them",
-                kind.noun()
+                self.kind.noun(),
+                old.name
             )
         })
     }
