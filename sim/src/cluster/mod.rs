@@ -4,7 +4,6 @@
 //! This module acts as the administrator. It starts the first process to form a cluster and the
 //! others to join it, and restarts those that have ended. The nodes do everything else themselves.
 
-mod adoptions;
 mod containers;
 mod edge;
 mod end_entries;
@@ -15,6 +14,7 @@ mod operators;
 mod orchestration;
 mod phases;
 mod placement_changes;
+mod questions;
 mod replica_counts;
 mod scripted;
 mod settings_changes;
@@ -191,7 +191,7 @@ pub(crate) struct Cluster {
     pub(crate) streams: Streams,
     /// The scenario of a function, which replaces flows and streams.
     play: Option<Play>,
-    adoptions: adoptions::Adoptions,
+    answers: questions::Answers,
     /// The peers of a provider edge, if the cluster is one.
     pub(crate) edge: Option<EdgePlay>,
     tenants: tenants::TenantOperator,
@@ -327,7 +327,7 @@ impl Cluster {
             flows: TestFlows::new(topology, options.recording.clone(), flow_dice),
             streams: Streams::default(),
             play,
-            adoptions: adoptions::Adoptions::default(),
+            answers: questions::Answers::default(),
             edge: None,
             tenants: tenants::TenantOperator::default(),
             kernel_packets: 0,

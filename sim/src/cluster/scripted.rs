@@ -33,8 +33,8 @@ impl Cluster {
     /// Sends a copy of a packet, and schedules the next one.
     pub(super) fn send_scripted(&mut self, packet: usize) {
         let now = self.simulation.now;
-        let adoption = self.play.as_ref().and_then(|play| play.adoption_before(packet));
-        if adoption.is_some_and(|adoption| !self.adopt(packet as u64, adoption)) {
+        let questions = self.play.as_ref().map(|play| play.questions_before(packet));
+        if !self.ask_in_order(packet, questions.unwrap_or_default()) {
             return self.order_repetition(Order::SendScripted(packet));
         }
         if let Some(sent) = self.play.as_mut().and_then(|play| play.copy_of(now, packet)) {

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 const WEB: Endpoint = Endpoint::v4([198, 19, 0, 1], 80);
 const WITH_SOURCE_NAT: Endpoint = Endpoint::v4([203, 0, 113, 80], 53);
 const BACKEND: Endpoint = Endpoint::v4([10, 0, 1, 1], 8080);
+/// The inside endpoint of the forward that moves. No outside host may call it directly.
+const BEHIND_FORWARD: Endpoint = Endpoint::v4([10, 0, 3, 1], 1);
 /// The flags of a talk's packets. The client sends the even ones.
 const FLAGS: [u8; 6] = [SYN, SYN | ACK, ACK, ACK, ACK, ACK];
 const PAUSE_MAX_MS: u64 = 200;
@@ -75,9 +77,10 @@ impl Script for Branched {
             format!(
                 "[chain]\nfunctions = ['firewall', 'nat', 'load-balancer']\n\
                  firewall.rules = ['allow in any']\n[chain.nat]\naddresses = ['198.19.0.0/28']\n\
+                 refuses_direct_calls = true\n\
                  [[chain.nat.static]]\nprotocol = 'tcp'\nexternal = '198.19.0.2:500-503'\n\
                  inside = '{BACKEND}'\n[[chain.nat.static]]\nprotocol = 'udp'\n\
-                 external = '198.19.0.3:9{weight}00'\ninside = '10.0.3.1:1'\n\
+                 external = '198.19.0.3:9{weight}00'\ninside = '{BEHIND_FORWARD}'\n\
                  [chain.load_balancer]\ntable_size = 1009\n\
                  [[chain.load_balancer.service]]\nprotocol = 'tcp'\naddress = '{WEB}'\n{backends}\n\
                  [[chain.load_balancer.service]]\nprotocol = 'udp'\naddress = '{WITH_SOURCE_NAT}'\n\
@@ -100,6 +103,7 @@ impl Script for Branched {
             (tcp::PROTOCOL, host, WEB, [198, 19, 0]),
             (udp::PROTOCOL, remote, WITH_SOURCE_NAT, [10, 0, 9]),
             (udp::PROTOCOL, host, WITH_SOURCE_NAT, [10, 0, 9]),
+            (udp::PROTOCOL, remote, BEHIND_FORWARD, [0; 3]),
         ];
         let (protocol, source, destination, network) = kinds[talk % kinds.len()];
         let side = if source == remote { Side::Outside } else { Side::Inside };
@@ -109,8 +113,11 @@ impl Script for Branched {
     }
 
     fn on_verdict(&mut self, hosts: &mut Hosts, verdict: &Verdict) {
+        let flow = self.talks[verdict.step.talk].client.tuple;
+        if flow.destination == BEHIND_FORWARD && verdict.fate == Fate::Dropped("filtered") {
+            return;
+        }
         let Some(left) = self.checked(verdict) else {
-            let flow = self.talks[verdict.step.talk].client.tuple;
             return hosts.report(format!("{flow} is broken: {verdict}"));
         };
         let next = Step { number: verdict.step.number + 1, ..verdict.step };

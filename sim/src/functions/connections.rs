@@ -3,11 +3,14 @@
 //! The run ends after the short lifetime. Open connections must then have all their entries. Those
 //! that have ended or never opened must have none, unless they met a fault.
 
-use super::{Adoption, Fate, Hosts, Script, Step, Verdict};
+use super::hosts::socket_address;
+use super::{Fate, Hosts, Question, Script, Step, Verdict};
 use crate::traffic::wires::Tenant;
 use core::net::Ipv4Addr;
 use nearstate_nf_node::packet::headers::tcp::{self, flags::*};
 use nearstate_nf_node::packet::{PacketBuilder, parse};
+use nearstate_nf_node::service::adoption::{AdoptionQuestion, OpenConnection};
+use nearstate_nf_node::service::typed::About;
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Endpoint, Entry, Key, Time};
 
@@ -142,9 +145,18 @@ impl<const MAPS_CONNECTIONS: bool> Script for Short<MAPS_CONNECTIONS> {
         talk % 4 < 2
     }
 
-    fn adoption(&self, tenant: Tenant, talk: usize) -> Option<Adoption> {
-        let talk = self.talks.get(talk).filter(|talk| talk.is_adopted)?;
-        Some(Adoption { tenant, flow: talk.sent, external: talk.received?.source })
+    fn questions(&self, tenant: Tenant, talk: usize) -> Vec<Question> {
+        let Some(&Talk { sent, received: Some(received), is_adopted: true, .. }) =
+            self.talks.get(talk)
+        else {
+            return Vec::new();
+        };
+        let [inside, external, remote] =
+            [sent.source, received.source, sent.destination].map(socket_address);
+        let connection = OpenConnection { protocol: sent.protocol, inside, external, remote };
+        let question = AdoptionQuestion::AdoptConnections(vec![connection]);
+        let tenant = (tenant != Tenant::Default).then(|| tenant.id());
+        vec![Question::of(&About { tenant, question })]
     }
 
     fn begin(&mut self, hosts: &mut Hosts, talk: usize) {

@@ -11,11 +11,13 @@ use crate::traffic::test_flows::{PacketOutcome, SCRIPTED, SentPacket, is_passing
 use crate::traffic::wires::{self, Attachment, Tenant, Wire, WireOutcome};
 use crate::{log, words};
 use core::fmt;
+use core::net::SocketAddr;
 use nearstate_nf_node::extension::Refused;
 use nearstate_nf_node::packet::parse;
+use nearstate_nf_node::service::typed::TypedQuestion;
+use nearstate_placement::Side;
 use nearstate_placement::system::pages::{PageChange, Pages};
 use nearstate_placement::system::records::{RecordChange, Records};
-use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Endpoint, Entry, Key, NodeId, Time};
 
 /// The quota of a tenant that runs a function's scenario. `default` then needs no room.
@@ -82,12 +84,20 @@ pub(crate) struct Sending {
     pub(crate) delay_ms: u64,
 }
 
-/// A flow from inside, and the external endpoint that it must get.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Adoption {
-    pub(crate) tenant: Tenant,
-    pub(crate) flow: FlowTuple,
-    pub(crate) external: Endpoint,
+/// A question of an operator, who repeats it after each refusal.
+pub(crate) struct Question {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) is_answer: fn(&[u8]) -> bool,
+}
+
+impl Question {
+    pub(super) fn of<Q: TypedQuestion>(question: &Q) -> Self {
+        Self { bytes: question.to_bytes(), is_answer: |bytes| Q::read_answer(bytes).is_ok() }
+    }
+}
+
+pub(super) fn socket_address(end: Endpoint) -> SocketAddr {
+    SocketAddr::new(end.ip(), end.port)
 }
 
 /// A script's means to send packets and to report.
@@ -240,9 +250,9 @@ impl Play {
         core::mem::take(&mut self.hosts.unscheduled)
     }
 
-    pub(crate) fn adoption_before(&self, packet: usize) -> Option<Adoption> {
+    pub(crate) fn questions_before(&self, packet: usize) -> Vec<Question> {
         let Step { talk, number } = self.hosts.packets[packet].step;
-        self.script.adoption(self.hosts.tenant, talk).filter(|_| number == 0)
+        if number == 0 { self.script.questions(self.hosts.tenant, talk) } else { Vec::new() }
     }
 
     /// Returns the next copy of a packet, unless it has its verdict.

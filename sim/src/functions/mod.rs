@@ -17,14 +17,15 @@ mod proxy;
 mod rate_limiter;
 mod rules;
 mod signatures;
+mod take_over;
 mod together;
 
 use crate::traffic::packet_settings::RoutedSettings;
 use crate::traffic::wires::Tenant;
 use core::net::Ipv4Addr;
 pub use coverage::{Coverage, TalkCounts};
-pub(crate) use hosts::{Adoption, Play, Sending};
 use hosts::{Fate, Hosts, Step, Verdict};
+pub(crate) use hosts::{Play, Question, Sending};
 use nearstate_placement::system::pages::{PageChange, Pages};
 use nearstate_placement::system::records::{RecordChange, Records};
 use nearstate_store::{Entry, Key};
@@ -44,6 +45,7 @@ const SCENARIOS: &[FunctionScenario] = &[
     FunctionScenario::of::<rate_limiter::Limited>("rate-limiter"),
     FunctionScenario::of::<rules::Listed>("rules"),
     FunctionScenario::of::<connections::Short<true>>("server-nat"),
+    FunctionScenario::of::<take_over::Inherited>("take-over"),
 ];
 
 /// The settings, packets and checks for one network function.
@@ -102,9 +104,9 @@ trait Script {
         false
     }
 
-    /// Returns the connection that an operator must enter before the packets of a talk.
-    fn adoption(&self, _: Tenant, _talk: usize) -> Option<Adoption> {
-        None
+    /// Returns the questions that nodes must answer in this order, before the packets of a talk.
+    fn questions(&self, _: Tenant, _talk: usize) -> Vec<Question> {
+        Vec::new()
     }
 
     /// Whether an external address is only in other documents than this one.
