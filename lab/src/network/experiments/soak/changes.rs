@@ -1,4 +1,4 @@
-//! What an operator does to the running cluster. No change may cost a request or a connection.
+//! What an operator does to the running cluster. Only the take-over may cost a request.
 //!
 //! Some changes only send the settings of the next [`Variant`](settings::Variant), in which the
 //! features look up how often a change has run.
@@ -7,7 +7,9 @@ use super::features::{self, BLOCKED_HOST, GUESTS, LISTED_HOST};
 use super::runner::Runner;
 use super::schedule::Target;
 use super::settings;
+use super::sites::TENANT;
 use super::sockets::Path;
+use super::take_over::go_back_and_take_over;
 use crate::network::address_plan::Host;
 use crate::network::error::LabError;
 use serde_json::Value;
@@ -33,6 +35,7 @@ const FORWARDED: Path = Path {
     to: Host::Clients,
     destination: "203.0.113.18:7004",
 };
+const TO_TENANT: Path = Path { to: TENANT.host, destination: "203.0.113.24:7004", ..FORWARDED };
 /// The longest wait for a handshake, and for each reset.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -61,6 +64,7 @@ pub(super) const CHANGES: &[Change] = &[
     Change { name: "reload", needs_all_nodes: true, run: reload },
     Change { name: "backup", needs_all_nodes: false, run: back_up },
     Change { name: "end", needs_all_nodes: true, run: end_connection },
+    Change { name: "take-over", needs_all_nodes: true, run: go_back_and_take_over },
 ];
 
 fn apply_settings(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
@@ -80,14 +84,19 @@ fn change_set(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
     runner.operator.run(&words).map(|_| words)
 }
 
-/// Adds a forward with its rule, moves it, calls it, and removes it.
+/// Adds a forward with its rule, moves it, calls it, and removes it. A tenant does the same.
 fn change_forward(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {
-    let _listener = FORWARDED.listen(runner.lab)?;
-    runner.operator.run("forward add passing external=203.0.113.18:7005 inside=10.1.0.15:7004")?;
-    runner.operator.run(&format!("forward change passing external={}", FORWARDED.destination))?;
-    FORWARDED.connect(runner.lab, 0, TIMEOUT)?;
-    runner.operator.run("forward remove passing")?;
-    Ok("a forward was added, moved, called and removed".to_owned())
+    for (path, host, tenant) in
+        [(FORWARDED, "10.1.0.15", ""), (TO_TENANT, "10.1.0.2", "--tenant branch")]
+    {
+        let run = |words: String| runner.operator.run(&format!("forward {words} {tenant}"));
+        let _listener = path.listen(runner.lab)?;
+        run(format!("add passing external={}:7005 inside={host}:7004", path.destination().ip()))?;
+        run(format!("change passing external={}", path.destination))?;
+        path.connect(runner.lab, 0, TIMEOUT)?;
+        run("remove passing".to_owned())?;
+    }
+    Ok("a forward was added, moved, called and removed, also for a tenant".to_owned())
 }
 
 fn change_tenants(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {

@@ -28,6 +28,7 @@ mod settings;
 mod sites;
 mod sockets;
 mod stop;
+mod take_over;
 mod traffic;
 mod wall_clock;
 
@@ -128,6 +129,7 @@ fn soak(
 ) -> Result<Vec<LeftOut>, LabError> {
     cluster::prepare(lab)?;
     let network = &sites::Network::build(lab)?;
+    take_over::build(lab)?;
     let mut runner = Runner {
         lab,
         recorder,
@@ -137,6 +139,7 @@ fn soak(
         has_other_program: plan.program.is_some(),
         dead_backend: None,
         slow_disk: None,
+        inherited: None,
         nodes: nodes::prepare(lab, recorder, program)?,
         servers: servers::Servers::start(lab)?,
         variant: settings::Variant::default(),

@@ -2,6 +2,7 @@
 
 use super::settings::address_of;
 use super::sites::Network;
+use crate::network::address_plan::Host;
 use crate::network::cluster::KEY_FILE;
 use crate::network::error::LabError;
 use crate::network::namespaces::{Lab, expect};
@@ -25,7 +26,11 @@ pub(super) struct Operator<'a> {
 impl Operator<'_> {
     /// Runs a command with the nodes in the routes, and returns its output.
     pub(super) fn run(&self, words: &str) -> Result<String, LabError> {
-        match expect(&mut self.command(words)) {
+        self.run_at(Host::Control, words)
+    }
+
+    pub(super) fn run_at(&self, host: Host, words: &str) -> Result<String, LabError> {
+        match expect(&mut self.command(host, words)) {
             Ok(output) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
             Err(LabError::Command { said, .. }) => {
                 Err(LabError::Command { command: format!("nearstate {words}"), said })
@@ -34,9 +39,9 @@ impl Operator<'_> {
         }
     }
 
-    fn command(&self, words: &str) -> Command {
+    fn command(&self, host: Host, words: &str) -> Command {
         let nodes: Vec<_> = self.network.routed().into_iter().map(address_of).collect();
-        let mut command = Command::new("timeout");
+        let mut command = self.lab.command(host, "timeout");
         command.args(["--verbose", TIMEOUT]).arg(self.program).args(words.split_whitespace());
         command.env("NEARSTATE_NODE", nodes.join(",")).env("NEARSTATE_CLUSTER", DEFAULT_CLUSTER);
         command.env("NEARSTATE_KEY_FILE", self.lab.directory().join(KEY_FILE));

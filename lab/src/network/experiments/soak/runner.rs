@@ -11,6 +11,7 @@ use super::schedule::{Schedule, Step, Target};
 use super::servers::Servers;
 use super::settings::{self, Variant};
 use super::sites::Network;
+use super::take_over::Inherited;
 use crate::network::error::LabError;
 use crate::network::experiments::bgp::nodes::Metrics;
 use crate::network::namespaces::Lab;
@@ -34,6 +35,8 @@ pub(super) struct Runner<'a> {
     /// The backend and the disk that the present fault has harmed.
     pub(super) dead_backend: Option<&'static str>,
     pub(super) slow_disk: Option<SlowDisk>,
+    /// The connection of the last take-over.
+    pub(super) inherited: Option<Inherited>,
     pub(super) nodes: Vec<Node<'a>>,
     pub(super) servers: Servers<'a>,
     pub(super) variant: Variant,

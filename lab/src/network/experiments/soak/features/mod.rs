@@ -9,7 +9,7 @@
 //! | 10.1.0.10 to .15 | backends and other servers in the office |
 //! | 10.20.0.0/24 | the DMZ |
 //! | 203.0.113.0 to .11; .12 | NAT; NAT64 |
-//! | 203.0.113.16; .18; .24 to .29 | services; forwards; tenants |
+//! | 203.0.113.16; .18 and .19; .24 to .29 | services; forwards; tenants |
 
 mod domains;
 pub(super) mod feeds;
@@ -288,6 +288,7 @@ const IPS: Feature = Feature {
 const NAT: Feature = Feature {
     name: "NAT",
     functions: &["nat"],
+    rules: |_| vec!["allow in tcp to 10.1.0.15 port 7006 name inherited".to_owned()],
     tables: |variant| {
         let network = |at: usize| (variant.count("addresses") + at) % 3 * 4;
         let addresses = [0, 1].map(|at| format!("203.0.113.{}/30", network(at)));
@@ -296,6 +297,7 @@ const NAT: Feature = Feature {
              {{ protocol = 'tcp', external = '203.0.113.18:80', inside = '10.20.0.2:80' }},\n\
              {{ protocol = 'tcp', external = '203.0.113.18:8080', inside = '10.20.0.2:80' }},\n\
              {{ protocol = 'tcp', external = '203.0.113.18:7000', inside = '10.20.0.2:7000' }},\n\
+             {{ protocol = 'tcp', external = '203.0.113.19:7006', inside = '10.1.0.15:7006' }},\n\
              {{ protocol = 'udp', external = '203.0.113.18:7108', inside = '10.1.0.14:7108' }}]\n"
         )
     },
