@@ -1,8 +1,12 @@
 //! Batches survive encoding and decoding, and invalid bytes are refused.
 
+use super::reader::SHORT;
 use super::*;
 use crate::key::{Address, Endpoint};
-use crate::types::TenantId;
+use crate::limits::{BATCH_BYTES_MAX, BATCH_TRANSACTIONS_MAX, SEEN_NOTES_MAX};
+use crate::tally::Tally;
+use crate::transaction::{Fill, SeenNote, TransactionId};
+use crate::types::{PoolId, TenantId};
 use proptest::prelude::*;
 
 fn endpoint() -> impl Strategy<Value = Endpoint> {

@@ -6,18 +6,28 @@
 
 use super::move_steps::{self, MoveEntry, Step};
 use super::moves::large::LargePiece;
-use crate::batch::{BatchReader, is_batch};
+use crate::batch::{BatchReader, Parts, is_batch};
 use crate::key::Key;
 use crate::mutant::AnyMutant;
 use crate::payload::PayloadError;
-use crate::transaction::{Condition, Fill, Transaction, Write};
+use crate::transaction::{CONDITIONS_MAX, Condition, Fill, TransactionId, Write};
+use crate::types::SlotId;
+use arrayvec::ArrayVec;
+use core::ops::ControlFlow;
 
 /// The entry may alter keys that it does not name, or which slots the shard holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AnyKey;
 
 /// Passes each key that a flow shard's log entry may alter to `each`.
-pub(crate) fn changed_keys(payload: &[u8], each: impl FnMut(&Key)) -> Result<(), AnyKey> {
+pub(crate) fn changed_keys(payload: &[u8], mut each: impl FnMut(&Key)) -> Result<(), AnyKey> {
+    visit_keys(payload, |key| {
+        each(key);
+        ControlFlow::Continue(())
+    })
+}
+
+fn visit_keys(payload: &[u8], each: impl FnMut(&Key) -> ControlFlow<()>) -> Result<(), AnyKey> {
     if is_batch(payload) {
         return keys_of_batch(payload, each).map_err(|_| AnyKey);
     }
@@ -35,23 +45,57 @@ pub(crate) fn changed_keys(payload: &[u8], each: impl FnMut(&Key)) -> Result<(),
 /// Returns whether a flow shard's log entry is a change.
 pub(crate) fn is_change(payload: &[u8]) -> bool {
     let mut has_key = false;
-    changed_keys(payload, |_| has_key = true).is_err() || has_key
+    let until_first = |_: &Key| {
+        has_key = true;
+        ControlFlow::Break(())
+    };
+    visit_keys(payload, until_first).is_err() || has_key
 }
 
-fn keys_of_batch(payload: &[u8], mut each: impl FnMut(&Key)) -> Result<(), PayloadError> {
+/// Passes the written keys that may exist to `each`.
+struct ExistingKeys<F> {
+    /// The keys that the present transaction requires to be absent.
+    absent: ArrayVec<Key, CONDITIONS_MAX>,
+    each: F,
+    is_done: bool,
+}
+
+impl<F: FnMut(&Key) -> ControlFlow<()>> Parts for ExistingKeys<F> {
+    #[inline(always)]
+    fn begin(&mut self, _: TransactionId, _: SlotId) {
+        self.absent.clear();
+    }
+
+    #[inline(always)]
+    fn condition(&mut self, condition: Condition) {
+        if let Condition::Absent(key) = condition {
+            self.absent.push(key);
+        }
+    }
+
+    #[inline(always)]
+    fn write(&mut self, write: Write) {
+        if let Some(key) = written_key(&write).filter(|key| !self.absent.contains(key)) {
+            self.is_done |= (self.each)(key).is_break();
+        }
+    }
+}
+
+fn keys_of_batch(
+    payload: &[u8],
+    each: impl FnMut(&Key) -> ControlFlow<()>,
+) -> Result<(), PayloadError> {
     let mut reader = BatchReader::new(payload)?;
     if reader.left() == 0 {
         return Ok(());
     }
     while reader.read_note()?.is_some() {}
-    let mut transaction = Transaction::default();
-    while reader.read_into(&mut transaction)? {
-        let may_exist = |key: &&Key| !transaction.conditions.contains(&Condition::Absent(**key));
-        transaction.writes.iter().filter_map(written_key).filter(may_exist).for_each(&mut each);
-    }
+    let mut keys = ExistingKeys { absent: ArrayVec::new(), each, is_done: false };
+    while !keys.is_done && reader.read_with_edit(&mut keys, &mut |_| {})? {}
     Ok(())
 }
 
+#[inline(always)]
 const fn written_key(write: &Write) -> Option<&Key> {
     match write {
         // The port in this key was free, so no entry has the key (P5).
@@ -68,8 +112,7 @@ mod tests {
     use crate::batch::encode_batch;
     use crate::key::Value;
     use crate::tally::Tally;
-    use crate::transaction::{Batch, SeenNote};
-    use crate::types::SlotId;
+    use crate::transaction::{Batch, SeenNote, Transaction};
 
     const KEYS: [Key; 3] = [Key([1; 5]), Key([2; 5]), Key([3; 5])];
 
@@ -98,6 +141,17 @@ mod tests {
         assert_eq!(keys(&[Condition::Present(one)], &[Write::Touch(one)]), [one]);
         let add = Write::Add { key: two, at: 0, amount: 1 };
         assert_eq!(keys(&[], &[Write::Delete(one), add]), [one, two]);
+    }
+
+    #[test]
+    fn an_insert_does_not_hide_the_change_of_a_later_transaction() {
+        let change = Transaction {
+            writes: [Write::put(KEYS[0], Value::ZERO)].into_iter().collect(),
+            ..Transaction::default()
+        };
+        let conditions = [Condition::Absent(KEYS[0])].into_iter().collect();
+        let transactions = vec![Transaction { conditions, ..change.clone() }, change];
+        assert!(is_change(&encode_batch(&Batch { time_ms: 1, transactions, seen: Vec::new() })));
     }
 
     #[test]
