@@ -28,15 +28,12 @@ use crate::key::Key;
 use crate::mutant::AnyMutant;
 use crate::tally::Tally;
 use crate::types::{LogIndex, SlotId, Time};
-use arrayvec::ArrayVec;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// Most changes that may wait for their apply. With more, the follower closes.
 const CHANGES_MAX: usize = 1 << 16;
-/// Keys whose cells are prefetched together, before the first of them loses its stamp.
-const GROUP: usize = 32;
 
 /// A replica lease as the owner grants it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -208,18 +205,9 @@ impl Following {
 }
 
 /// Notes the changes of received entries. Has the lock, so the writer waits meanwhile.
-/// The last keys lose their stamps when it is dropped.
 pub(crate) struct ChangeNotes<'a> {
     table: &'a TableReader,
     state: MutexGuard<'a, FollowerState>,
-    /// Changing keys that still have their stamps, with their hashes.
-    stamped: ArrayVec<(Key, u64), GROUP>,
-}
-
-impl Drop for ChangeNotes<'_> {
-    fn drop(&mut self) {
-        self.clear_stamps();
-    }
 }
 
 impl ChangeNotes<'_> {
@@ -230,21 +218,7 @@ impl ChangeNotes<'_> {
             self.table.following().closings.fetch_add(was_open.into(), Ordering::Relaxed);
             self.close(index);
         } else if index > self.state.applied && self.state.changing.add(*key, index) {
-            let hash = self.table.view().hash(key);
-            self.table.view().prefetch_tags(hash);
-            self.stamped.push((*key, hash));
-            if self.stamped.is_full() {
-                self.clear_stamps();
-            }
-        }
-    }
-
-    fn clear_stamps(&mut self) {
-        for (_, hash) in &self.stamped {
-            self.table.view().prefetch_cell(*hash);
-        }
-        for (key, hash) in self.stamped.drain(..) {
-            self.table.restamp(&key, hash, |_| 0);
+            self.table.restamp(key, |_| 0);
         }
     }
 
@@ -267,11 +241,7 @@ impl TableReader {
     pub(crate) fn change_notes(&self) -> Option<ChangeNotes<'_>> {
         let state =
             self.following.is_holding.load(Ordering::SeqCst).then(|| self.following.lock())?;
-        state.holding.is_some().then(|| ChangeNotes {
-            table: self,
-            state,
-            stamped: ArrayVec::new(),
-        })
+        state.holding.is_some().then_some(ChangeNotes { table: self, state })
     }
 
     /// Gives stamps and lease back as far as an applied entry or an installed snapshot allows.
@@ -281,14 +251,14 @@ impl TableReader {
         let settled = if state.is_installing { LogIndex(u64::MAX) } else { index };
         (state.applied, state.is_installing) = (index, false);
         while let Some(key) = state.changing.pop_settled(settled) {
-            self.restamp(&key, self.view().hash(&key), Entry::stamp);
+            self.restamp(&key, Entry::stamp);
         }
         self.following.publish(&mut state);
     }
 
     /// Sets the stamp of a key's entry, if there is one. The caller has the lock.
-    fn restamp(&self, key: &Key, hash: u64, stamp: fn(&Entry) -> u64) {
-        let found = self.view().find_once(key, hash, false);
+    fn restamp(&self, key: &Key, stamp: fn(&Entry) -> u64) {
+        let found = self.view().find_once(key, self.view().hash(key), false);
         let found = found.expect("the writer waits for the lock");
         if let Some(((cell, entry), marks)) = found.zip(self.marks()) {
             marks.set_stamp(cell, stamp(&entry));
