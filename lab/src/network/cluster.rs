@@ -36,6 +36,8 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+/// The priority that the systemd unit gives a node.
+const NICENESS: &str = "--adjustment=-10";
 /// Port of the nodes on the control network.
 pub(crate) const PORT: u16 = 7001;
 /// Time between two checks for commands while no event arrives.
@@ -58,9 +60,9 @@ impl Launcher for HostLauncher {
     fn launch(&mut self, spec: &LaunchSpec) -> Result<Launched, LaunchError> {
         let namespace = format!("{}-{}", self.lab, spec.name);
         let program = spec.program.to_string_lossy().into_owned();
-        let before = ["netns".to_owned(), "exec".to_owned(), namespace, program];
+        let before = ["netns", "exec", &namespace, "nice", NICENESS, &program].map(str::to_owned);
         let arguments = before.into_iter().chain(spec.arguments.iter().cloned()).collect();
-        // `ip netns exec` replaces itself by the node, so the process id is that of the node.
+        // Both commands replace themselves by the node, so the process id is that of the node.
         self.children.launch(&LaunchSpec { program: "ip".into(), arguments, ..spec.clone() })
     }
 
