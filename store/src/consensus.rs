@@ -2,7 +2,6 @@
 //!
 //! Nothing here names the consensus library; `raft` translates. No clock, no socket.
 
-use crate::disk::Durability;
 use crate::payload::PayloadError;
 use crate::types::{LogIndex, NodeId, ShardId, Term, Time};
 use core::time::Duration;
@@ -43,16 +42,6 @@ impl Default for Compaction {
 }
 
 impl Compaction {
-    /// Returns the rules for a node. A snapshot in memory costs nothing, so it comes sooner.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn of(durability: &Durability) -> Self {
-        match durability {
-            Durability::Memory => Self { bytes: 8 << 20, ..Self::default() },
-            Durability::Disk(_) => Self::default(),
-        }
-    }
-
     /// Takes a snapshot after this many log entries.
     #[must_use]
     pub fn after(entries: u64) -> Self {

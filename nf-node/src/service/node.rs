@@ -512,7 +512,7 @@ fn store_config(config: &NodeConfig, identity: &Identity, key: Option<ClusterKey
         timing: config.timing(),
         nonce: identity.life.nonce,
         durability: identity.durability(),
-        compaction: Compaction::of(&identity.durability()),
+        compaction: Compaction::default(),
         key,
     }
 }

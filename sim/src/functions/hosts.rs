@@ -84,7 +84,7 @@ pub(crate) struct Sending {
     pub(crate) delay_ms: u64,
 }
 
-/// A question of an operator, who repeats it after each refusal.
+/// A question that the operator repeats after each refusal.
 pub(crate) struct Question {
     pub(crate) bytes: Vec<u8>,
     pub(crate) is_answer: fn(&[u8]) -> bool,

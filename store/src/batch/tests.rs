@@ -3,7 +3,6 @@
 use super::reader::SHORT;
 use super::*;
 use crate::key::{Address, Endpoint};
-use crate::limits::{BATCH_BYTES_MAX, BATCH_TRANSACTIONS_MAX, SEEN_NOTES_MAX};
 use crate::tally::Tally;
 use crate::transaction::{Fill, SeenNote, TransactionId};
 use crate::types::{PoolId, TenantId};

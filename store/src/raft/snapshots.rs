@@ -23,10 +23,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-/// Bounds for the bytes of the log entries that are kept after a snapshot. Between them the size of
-/// the state decides, because a later member gets that state sooner than a longer log.
-const KEEP_BYTES_MIN: usize = 8 << 20;
-const KEEP_BYTES_MAX: usize = 64 << 20;
+/// Most bytes of the log entries that are kept after a snapshot.
+const KEEP_BYTES: usize = 64 << 20;
 
 /// A machine, and the last entry that it has applied.
 pub(super) struct Applied {
@@ -196,11 +194,7 @@ impl Replica {
             let _ = self.raft.trigger().snapshot().await;
         }
         let snapshot = self.raft.data_metrics().borrow_watched().snapshot;
-        let Ok(state_bytes) = self.machine.source.applied.try_lock().map(|it| it.snapshot) else {
-            return;
-        };
-        let kept_bytes = (state_bytes as usize).clamp(KEEP_BYTES_MIN, KEEP_BYTES_MAX);
-        let excess = snapshot.and_then(|last| self.log.excess(last.index, KEEP_LOGS, kept_bytes));
+        let excess = snapshot.and_then(|last| self.log.excess(last.index, KEEP_LOGS, KEEP_BYTES));
         if let Some(upto) = excess {
             let _ = self.raft.trigger().purge_log(upto).await;
         }
