@@ -10,6 +10,13 @@ use serde_json::{Value, json};
 
 /// The name of the first rule by which `nearstate import` denies hairpins.
 pub(super) const IMPORTED: &str = "no-hairpin";
+/// The file of an import with many rules. The rule above is then out of sight.
+const IMPORTED_FILE: &str = "imported.rules";
+
+pub(super) fn is_imported(settings: &Catalogue) -> bool {
+    settings.rule_named(IMPORTED).is_some()
+        || settings.chain["firewall"]["rules_file"].to_string().contains(IMPORTED_FILE)
+}
 
 /// The rule that denies the hairpins to one external endpoint.
 pub(super) struct Denial {
@@ -29,8 +36,7 @@ impl Denial {
 
     /// Returns the denial that a forward needs after a change.
     pub(super) fn after(before: &Catalogue, old: Option<&Keys>, new: &Keys) -> Option<Self> {
-        before.rule_named(IMPORTED)?;
-        Self::of(new).filter(|_| old.is_none_or(|old| has_moved(old, new)))
+        Self::of(new).filter(|_| is_imported(before) && old.is_none_or(|old| has_moved(old, new)))
     }
 
     /// Returns the keys of its item. No imported rule may come before it.

@@ -211,3 +211,12 @@ fn a_new_or_moved_forward_of_an_imported_gateway_gets_no_hairpins() {
     let host = [("external", "192.0.2.4"), ("inside", "10.0.0.6")];
     assert_eq!(denials(Order::Add, "c", &host), ("deny out any to 192.0.2.4".to_owned(), true));
 }
+
+#[test]
+fn an_import_with_a_file_of_rules_denies_the_hairpins_of_a_new_forward_too() {
+    for (file, denies) in [("imported.rules", true), ("own.rules", false)] {
+        let document = &mut format!("{TABLES}rules_file = '{file}'\n");
+        edit(document, Forwards, Order::Add, "a | external=80 | inside=10.0.0.5");
+        assert_eq!(document.contains("deny out tcp to 192.0.2.2 port 80"), denies, "{document}");
+    }
+}

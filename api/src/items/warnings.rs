@@ -2,7 +2,7 @@
 
 use super::catalogue::{Catalogue, Item};
 use super::edit::ItemChange;
-use super::hairpins::{Denial, IMPORTED};
+use super::hairpins::{Denial, IMPORTED, is_imported};
 use super::kinds::ItemKind;
 use super::rules::Target;
 
@@ -49,12 +49,13 @@ impl Edit {
     fn of_hairpins(&self, before: &Catalogue) -> Option<String> {
         let new = self.new.as_ref()?;
         if self.kind == ItemKind::Services {
-            before.rule_named(IMPORTED).filter(|_| self.old.is_none())?;
-            return Some(format!(
-                "the imported rules {IMPORTED} do not name the service {}: check which inside \
+            return (self.old.is_none() && is_imported(before)).then(|| {
+                format!(
+                    "the imported rules {IMPORTED} do not name the service {}: check which inside \
                  hosts may call it",
-                new.name
-            ));
+                    new.name
+                )
+            });
         }
         let denial = Denial::after(before, self.old.as_ref().map(|it| &it.keys), &new.keys)?;
         Some(format!(

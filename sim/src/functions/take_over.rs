@@ -12,6 +12,7 @@ use nearstate_nf_node::packet::{PacketBuilder, parse};
 use nearstate_nf_node::service::take_over::{
     FlowOrder, PacketEnds, SILENCE_KEY, TakeOverQuestion, TrackedFlow,
 };
+use nearstate_nf_node::service::typed::TypedQuestion;
 use nearstate_placement::system::records::{RecordChange, Records};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Endpoint, Entry, Key};
@@ -48,6 +49,8 @@ struct Talk {
     received: FlowTuple,
     /// Whether the packets must pass. During faults a late commit may follow the removal.
     passes: Option<bool>,
+    /// Whether all questions about the flow have their answers.
+    is_settled: bool,
 }
 
 impl Talk {
@@ -70,7 +73,7 @@ impl Talk {
             Ended if is_default => hosts.is_healthy.then_some(false),
             _ => Some(is_default && course != Denied),
         };
-        Self { course, side, sent, received, passes }
+        Self { course, side, sent, received, passes, is_settled: false }
     }
 
     fn order(&self, order: FlowOrder, sent: FlowTuple) -> Question {
@@ -79,7 +82,15 @@ impl Talk {
             destination: socket_address(it.destination),
         });
         let flows = vec![TrackedFlow { protocol: sent.protocol, arrives, leaves }];
-        Question::of(&TakeOverQuestion::TrackedFlows { order, flows })
+        let question = Question::of(&TakeOverQuestion::TrackedFlows { order, flows });
+        // A late commit of an earlier attempt may be in the way once.
+        let is_accepted = |bytes: &[u8]| {
+            TakeOverQuestion::read_answer(bytes).is_ok_and(|it| it.outcomes == [Ok(())])
+        };
+        match self.course {
+            Denied | Forwarded => question,
+            _ => Question { is_answer: is_accepted, ..question },
+        }
     }
 
     /// Returns the side of a packet's sender, and its tuple before and after the cluster.
@@ -158,7 +169,8 @@ impl Script for Inherited {
 
     fn on_verdict(&mut self, hosts: &mut Hosts, verdict: &Verdict) {
         let Step { talk: at, number } = verdict.step;
-        let talk = &self.talks[at];
+        let talk = &mut self.talks[at];
+        talk.is_settled = true;
         let (_, [_, expected]) = talk.way(number);
         let left = match &verdict.fate {
             Fate::Left(_, frame) => parse(frame).ok().map(|it| it.tuple),
@@ -174,10 +186,12 @@ impl Script for Inherited {
     fn finish(&mut self, hosts: &mut Hosts, entries: &[(Key, Entry)]) {
         let is_named =
             |end| entries.iter().any(|(key, _)| [key.ends().0, key.ends().1].contains(end));
-        let has_copies = hosts.tenant() == Tenant::Default;
-        for talk in self.talks.iter().filter(|it| has_copies && it.course == Denied) {
+        // Beside a tenant, `default` has no rule that denies a flow.
+        let is_default = hosts.tenant() == Tenant::Default;
+        let is_gone = |it: &&Talk| it.passes == Some(false) && it.is_settled;
+        for talk in self.talks.iter().filter(is_gone).filter(|_| is_default) {
             if is_named(&talk.sent.source) || is_named(&talk.received.source) {
-                hosts.report(format!("the denied flow {} has an entry", talk.sent));
+                hosts.report(format!("the flow {} ({:?}) has an entry", talk.sent, talk.course));
             }
         }
     }

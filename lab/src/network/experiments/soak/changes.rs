@@ -9,7 +9,7 @@ use super::schedule::Target;
 use super::settings;
 use super::sites::TENANT;
 use super::sockets::Path;
-use super::take_over::go_back_and_take_over;
+use super::take_over::{self, go_back_and_take_over};
 use crate::network::address_plan::Host;
 use crate::network::error::LabError;
 use serde_json::Value;
@@ -64,7 +64,7 @@ pub(super) const CHANGES: &[Change] = &[
     Change { name: "reload", needs_all_nodes: true, run: reload },
     Change { name: "backup", needs_all_nodes: false, run: back_up },
     Change { name: "end", needs_all_nodes: true, run: end_connection },
-    Change { name: "take-over", needs_all_nodes: true, run: go_back_and_take_over },
+    Change { name: take_over::NAME, needs_all_nodes: true, run: go_back_and_take_over },
 ];
 
 fn apply_settings(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {

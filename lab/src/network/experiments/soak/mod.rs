@@ -158,7 +158,7 @@ fn soak(
         recorder.note(&format!("the traffic runs; no fault ends n{} alone", schedule.spared));
         runner.run(schedule, Duration::from_secs(u64::from(plan.minutes) * 60));
         recorder.note("the steps are over");
-        runner.check_health()
+        runner.check_health().map(|()| take_over::check_last(runner))
     })?;
     runner.nodes.iter_mut().for_each(nodes::Node::shut_down);
     Ok(left_out)

@@ -121,7 +121,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Runs a part of a step, and records its result.
-    fn attempt(
+    pub(super) fn attempt(
         &mut self,
         name: &'static str,
         action: impl FnOnce(&mut Self) -> Result<String, LabError>,

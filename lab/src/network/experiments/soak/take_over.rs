@@ -20,6 +20,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+pub(super) const NAME: &str = "take-over";
 const OLD: Host = Host::Added("old");
 const FORWARDED: Path =
     Path { from: Servers, source: "192.0.2.13", to: Clients, destination: "203.0.113.19:7006" };
@@ -105,4 +106,12 @@ fn move_twice(runner: &Runner<'_>, earlier: Option<&Inherited>) -> Result<Inheri
     // Conntrack now has flows of the NAT64 and of other parts that no copy can describe.
     runner.operator.run_at(OLD, "take-over --partial")?;
     route_by_old(runner.lab, "del").map(|()| inherited)
+}
+
+/// Records a failure if the connection of the last take-over has not outlasted the later faults.
+pub(super) fn check_last(runner: &mut Runner<'_>) {
+    if let Some(last) = runner.inherited.take() {
+        let checked = last.check("during the faults");
+        let _ = runner.attempt(NAME, |_| checked.map(|()| "its connection is still open".into()));
+    }
 }
