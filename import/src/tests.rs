@@ -230,6 +230,26 @@ fn forwards_of_later_addresses_open_no_hairpin() {
 }
 
 #[test]
+fn a_gateway_with_a_dmz_and_no_forward_denies_hairpins_already() {
+    let link = |name: &str, address: &str| Link {
+        name: name.to_owned(),
+        addresses: vec![address.parse().unwrap()],
+        routed: Vec::new(),
+    };
+    let options = Options {
+        inside: vec![link("lan", "10.0.0.1/24"), link("dmz", "10.0.3.1/24")],
+        outside: vec![link("wan", "192.0.2.2/24")],
+        ..Options::default()
+    };
+    let text = forwarding("oifname wan accept")
+        + "table ip m { chain m { type nat hook postrouting priority 100\n\
+           oifname wan masquerade\n}\n}\n";
+    let settings =
+        import(&[Source::new("old", text.as_bytes())], &options, &Files).unwrap().settings;
+    assert!(settings.contains(" to 192.0.2.2 name no-hairpin\""), "{settings}");
+}
+
+#[test]
 fn forwards_translate_their_answers_without_masquerading() {
     let settings = attempt(&prerouting(FORWARD)).unwrap().settings;
     assert!(settings.contains("nat = false") && !settings.contains("untranslated"), "{settings}");

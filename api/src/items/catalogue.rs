@@ -4,8 +4,10 @@ use super::kinds::{ItemKind, Keys, plain};
 use super::rules::{NamedRule, Target};
 use super::text::to_json;
 use crate::problem::{Problem, ProblemKind};
+use ipnet::IpNet;
 use serde::Serialize;
 use serde_json::Value;
+use std::net::IpAddr;
 use toml_edit::DocumentMut;
 use utoipa::ToSchema;
 
@@ -93,6 +95,22 @@ impl Catalogue {
 
     pub(crate) fn runs(&self, function: &str) -> bool {
         members(&self.chain["functions"]).iter().any(|it| it == function)
+    }
+
+    /// Whether an address lies in an inside network, and is not one of the NAT's.
+    pub(super) fn is_inside(&self, address: IpAddr) -> bool {
+        let has = |list: &Value| {
+            let texts = members(list).iter().filter_map(Value::as_str);
+            let network = |it: &str| it.parse().ok().or(it.parse::<IpAddr>().ok().map(IpNet::from));
+            texts.filter_map(network).any(|it| it.contains(&address))
+        };
+        // A zone without NAT has public addresses, of which a forward may take one.
+        let is_private = |zone: &&Value| zone["side"] != "outside" && zone["nat"] != false;
+        let is_inside = match members(&self.chain["zone"]) {
+            [] => has(&self.chain["inside"]),
+            zones => zones.iter().filter(is_private).any(|it| has(&it["networks"])),
+        };
+        is_inside && !has(&self.chain["nat"]["addresses"])
     }
 
     pub(super) fn rule_named(&self, name: &str) -> Option<usize> {

@@ -159,6 +159,13 @@ fn complete_forward(keys: &mut Keys, catalogue: &Catalogue) -> Result<(), Proble
             ))?
         );
     }
+    let address = external.split(':').next().and_then(|it| it.parse().ok());
+    if let Some(address) = address.filter(|it| catalogue.is_inside(*it)) {
+        return Err(refused(format_args!(
+            "{address} is an inside address, and its host would lose all traffic: `external` is \
+             what clients call, and `inside` the server"
+        )));
+    }
     if let Some(port) = external.split([':', '-']).nth(1).and_then(|it| it.parse().ok()) {
         keys.entry("protocol").or_insert("tcp".into());
         keys["inside"] =

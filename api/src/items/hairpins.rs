@@ -21,7 +21,8 @@ pub(super) fn is_imported(settings: &Catalogue) -> bool {
 /// The rule that denies the hairpins to one external endpoint.
 pub(super) struct Denial {
     pub(super) name: String,
-    rule: String,
+    /// The protocol and the endpoint, in the words of a rule.
+    pub(super) flows: String,
 }
 
 impl Denial {
@@ -30,7 +31,7 @@ impl Denial {
         let protocol = forward.get("protocol").and_then(Value::as_str).unwrap_or("any");
         Some(Self {
             name: format!("{IMPORTED}-{protocol}-{}", external.replace(':', "-")),
-            rule: format!("deny out {protocol} to {}", external.replace(':', " port ")),
+            flows: format!("{protocol} to {}", external.replace(':', " port ")),
         })
     }
 
@@ -41,7 +42,7 @@ impl Denial {
 
     /// Returns the keys of its item. No imported rule may come before it.
     pub(super) fn keys(&self) -> Value {
-        json!({ "name": self.name, "rule": self.rule, "position": 1 })
+        json!({ "name": self.name, "rule": format!("deny out {}", self.flows), "position": 1 })
     }
 }
 

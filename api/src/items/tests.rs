@@ -195,7 +195,8 @@ fn a_new_or_moved_forward_of_an_imported_gateway_gets_no_hairpins() {
         let is_own = |it: &NamedRule| it.name.as_ref().is_some_and(|it| it.contains("hairpin-"));
         let rules = Catalogue::read(document).unwrap().rules;
         assert!(!rules.iter().skip_while(|it| is_own(it)).any(is_own), "they come first");
-        let is_named = rules[0].name.as_ref().is_some_and(|it| warnings.ends_with(it));
+        let is_named =
+            rules[0].name.as_ref().is_some_and(|it| warnings.contains(&format!("rule {it} ")));
         (
             Vec::from_iter(rules.into_iter().take_while(is_own).map(|it| it.rule)).join("; "),
             is_named,
@@ -218,5 +219,16 @@ fn an_import_with_a_file_of_rules_denies_the_hairpins_of_a_new_forward_too() {
         let document = &mut format!("{TABLES}rules_file = '{file}'\n");
         edit(document, Forwards, Order::Add, "a | external=80 | inside=10.0.0.5");
         assert_eq!(document.contains("deny out tcp to 192.0.2.2 port 80"), denies, "{document}");
+    }
+}
+
+#[test]
+fn a_forward_with_swapped_ends_is_refused() {
+    let zone = "[[chain.zone]]\nname = 'inside'\nnetworks = ['10.0.0.0/24']\n";
+    for document in [format!("{TABLES}{zone}"), format!("{DOTTED}inside = ['10.0.0.0/8']\n")] {
+        let add = |words| attempt(&document, Forwards, Order::Add, words);
+        let problem = add("a | external=10.0.0.7:80 | inside=192.0.2.2").unwrap_err();
+        assert!(problem.detail().starts_with("10.0.0.7 is an inside address"), "{problem}");
+        assert!(add("a | external=192.0.2.3:80 | inside=10.0.0.7").is_ok());
     }
 }

@@ -59,9 +59,11 @@ impl Edit {
         }
         let denial = Denial::after(before, self.old.as_ref().map(|it| &it.keys), &new.keys)?;
         Some(format!(
-            "inside hosts cannot call the forward {}, because the imported rules do not know it; \
-             to leave that to the other rules, remove the rule {}",
-            new.name, denial.name
+            "the rule {} keeps inside hosts from this forward, because the rules between zones \
+             never see such calls; admit them by `allow out {}` at position 1. Open flows pass \
+             without --and-open-flows",
+            denial.name,
+            denial.flows.replacen(" to ", " from NETWORK to ", 1)
         ))
     }
 

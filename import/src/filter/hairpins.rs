@@ -27,10 +27,9 @@ impl Planner<'_> {
     ) -> Result<Vec<Decision>, ImportError> {
         let forwards = self.policy.forwards.clone();
         let budget = self.combiner.budget;
-        let mut denied = vec![
-            from_inside(Region::of_family(&Ranges::ipv4()))
-                .with(Field::Destination, Ranges::of(forwards.iter().map(|it| it.external))),
-        ];
+        let called = self.called_addresses();
+        let mut denied =
+            vec![from_inside(Region::of_family(&Ranges::ipv4())).with(Field::Destination, called)];
         let mut filters = Vec::new();
         let mut passes_any = false;
         for forward in &forwards {
@@ -60,6 +59,17 @@ impl Planner<'_> {
         });
         let denied = denied.chain(second).filter(|it| self.combiner.site.forwards(it));
         Ok(denied.map(|it| Decision::new(it, Action::Drop, &origin)).collect())
+    }
+
+    /// Returns the addresses of the forwards. Without any, a rule for the NAT's address still tells
+    /// `forward add` that the first forward must not join two inside zones.
+    fn called_addresses(&self) -> Ranges {
+        let site = self.combiner.site;
+        let has_inside_zones = site.zones.len() > 2 && !self.policy.nat.pools.is_empty();
+        match &self.policy.forwards[..] {
+            [] if has_inside_zones => Ranges::of(site.external()),
+            forwards => Ranges::of(forwards.iter().map(|it| it.external)),
+        }
     }
 
     /// Returns the original's decisions on each kind of packet of translated flows from inside.
