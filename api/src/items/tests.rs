@@ -232,3 +232,19 @@ fn a_forward_with_swapped_ends_is_refused() {
         assert!(add("a | external=192.0.2.3:80 | inside=10.0.0.7").is_ok());
     }
 }
+
+#[test]
+fn the_advice_on_hairpins_names_both_passes_and_removing_their_denial_warns() {
+    let document = &mut TABLES.to_owned();
+    edit(document, Rules, Order::Add, "no-hairpin | rule=deny out any to 192.0.2.2");
+    let warnings = |kind, name: &str, order| {
+        let change = ItemChange { kind, name: name.to_owned(), order };
+        change.warnings(document, &change.apply_to(document).unwrap()).concat()
+    };
+    let keys = Forwards.read([("external", "8080"), ("inside", "10.0.0.6:80")]);
+    let advice = "`allow out tcp from NETWORK to 192.0.2.2 port 8080` and \
+                  `allow in tcp from 192.0.2.2 to 10.0.0.6 port 80`";
+    assert!(warnings(Forwards, "a", Order::Add(keys)).contains(advice));
+    assert!(warnings(Rules, "no-hairpin", Order::Remove).contains("each inside zone"));
+    assert_eq!(warnings(Rules, "no-hairpin-2", Order::Remove), "");
+}

@@ -8,6 +8,7 @@ use crate::functions::{Coverage, Play, Sending};
 use crate::processes::packet_half::Ended;
 use crate::world::fault_targets::Aim;
 use crate::world::faults::Scenario;
+use nearstate_placement::system::records::RecordChange;
 use nearstate_store::{Entry, Key, Time};
 
 /// Changes options so that the seed's cluster has the present release, and keeps its state.
@@ -62,10 +63,14 @@ impl Cluster {
     /// Gives the script's changes of records and feeds to the first node that runs.
     pub(super) fn change_scripted_records(&mut self) {
         let mut processes = self.simulation.processes().map(|(_, process)| process);
-        if self.phase == Phase::Faults
-            && let Some(play) = &mut self.play
-            && let Some(process) = processes.find(|process| process.has_started())
+        let Some(play) = &mut self.play else { return };
+        let Some(process) = processes.find(|process| process.has_started()) else { return };
+        if let Some(key) = play.required_flag()
+            && process.records().is_some_and(|known| known.get(key) != Some(true))
         {
+            process.send(RecordChange::new().put(key, &true).encode());
+        }
+        if self.phase == Phase::Faults {
             if let Some(change) = process.records().and_then(|known| play.change_records(&known)) {
                 process.send(change.encode());
             }

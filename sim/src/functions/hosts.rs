@@ -235,6 +235,10 @@ impl Play {
         self.script.change_records(&mut self.hosts, known)
     }
 
+    pub(crate) fn required_flag(&self) -> Option<&'static str> {
+        self.script.required_flag()
+    }
+
     pub(crate) fn change_feeds(&mut self, known: &Pages) -> Option<PageChange> {
         self.script.change_feeds(&mut self.hosts, known)
     }

@@ -90,7 +90,12 @@ trait Script {
         None
     }
 
-    /// Does the same for the feeds.
+    /// Returns the key of a record that the operator sets to true, from the cluster's start on.
+    fn required_flag(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// Does [`Script::change_records`] for the feeds.
     fn change_feeds(&mut self, _hosts: &mut Hosts, _known: &Pages) -> Option<PageChange> {
         None
     }

@@ -13,7 +13,6 @@ use nearstate_nf_node::service::take_over::{
     FlowOrder, PacketEnds, SILENCE_KEY, TakeOverQuestion, TrackedFlow,
 };
 use nearstate_nf_node::service::typed::TypedQuestion;
-use nearstate_placement::system::records::{RecordChange, Records};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Endpoint, Entry, Key};
 
@@ -87,10 +86,8 @@ impl Talk {
         let is_accepted = |bytes: &[u8]| {
             TakeOverQuestion::read_answer(bytes).is_ok_and(|it| it.outcomes == [Ok(())])
         };
-        match self.course {
-            Denied | Forwarded => question,
-            _ => Question { is_answer: is_accepted, ..question },
-        }
+        let may_differ = self.passes == Some(false) && self.course != Ended;
+        if may_differ { question } else { Question { is_answer: is_accepted, ..question } }
     }
 
     /// Returns the side of a packet's sender, and its tuple before and after the cluster.
@@ -144,9 +141,8 @@ impl Script for Inherited {
         })
     }
 
-    fn change_records(&mut self, _: &mut Hosts, known: &Records) -> Option<RecordChange> {
-        let is_silent = known.get(SILENCE_KEY).unwrap_or(false);
-        (!is_silent).then(|| RecordChange::new().put(SILENCE_KEY, &true))
+    fn required_flag(&self) -> Option<&'static str> {
+        Some(SILENCE_KEY)
     }
 
     fn questions(&self, _: Tenant, talk: usize) -> Vec<Question> {
