@@ -216,8 +216,9 @@ fn a_new_or_moved_forward_of_an_imported_gateway_gets_no_hairpins() {
 #[test]
 fn an_import_with_a_file_of_rules_denies_the_hairpins_of_a_new_forward_too() {
     for (file, denies) in [("imported.rules", true), ("own.rules", false)] {
-        let document = &mut format!("{TABLES}rules_file = '{file}'\n");
-        edit(document, Forwards, Order::Add, "a | external=80 | inside=10.0.0.5");
+        let old = format!("{TABLES}rules_file = '{file}'\n");
+        let add = attempt(&old, Forwards, Order::Add, "a | external=80 | inside=10.0.0.5");
+        let document = add.unwrap();
         assert_eq!(document.contains("deny out tcp to 192.0.2.2 port 80"), denies, "{document}");
     }
 }
