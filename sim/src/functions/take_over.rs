@@ -46,6 +46,8 @@ struct Talk {
     side: Side,
     sent: FlowTuple,
     received: FlowTuple,
+    /// Whether the cluster must accept its copies. Beside a tenant, `default` may lack the room.
+    is_copied: bool,
     /// Whether the packets must pass. During faults a late commit may follow the removal.
     passes: Option<bool>,
     /// Whether all questions about the flow have their answers.
@@ -68,11 +70,12 @@ impl Talk {
             Forwarded => (Side::Outside, flow(remote, FORWARD), flow(remote, FORWARDED)),
             _ => (Side::Inside, flow(host, remote), flow(external, remote)),
         };
+        let is_copied = is_default && course != Denied;
         let passes = match course {
             Ended if is_default => hosts.is_healthy.then_some(false),
-            _ => Some(is_default && course != Denied),
+            _ => Some(is_copied),
         };
-        Self { course, side, sent, received, passes, is_settled: false }
+        Self { course, side, sent, received, is_copied, passes, is_settled: false }
     }
 
     fn order(&self, order: FlowOrder, sent: FlowTuple) -> Question {
@@ -86,8 +89,7 @@ impl Talk {
         let is_accepted = |bytes: &[u8]| {
             TakeOverQuestion::read_answer(bytes).is_ok_and(|it| it.outcomes == [Ok(())])
         };
-        let may_differ = self.passes == Some(false) && self.course != Ended;
-        if may_differ { question } else { Question { is_answer: is_accepted, ..question } }
+        if self.is_copied { Question { is_answer: is_accepted, ..question } } else { question }
     }
 
     /// Returns the side of a packet's sender, and its tuple before and after the cluster.
@@ -182,7 +184,7 @@ impl Script for Inherited {
     fn finish(&mut self, hosts: &mut Hosts, entries: &[(Key, Entry)]) {
         let is_named =
             |end| entries.iter().any(|(key, _)| [key.ends().0, key.ends().1].contains(end));
-        // Beside a tenant, `default` has no rule that denies a flow.
+        // Beside a tenant, the entries are those of `default`, which denies no flow.
         let is_default = hosts.tenant() == Tenant::Default;
         let is_gone = |it: &&Talk| it.passes == Some(false) && it.is_settled;
         for talk in self.talks.iter().filter(is_gone).filter(|_| is_default) {
