@@ -51,6 +51,8 @@ pub use counters::{CounterSnapshot, Counters, Event};
 pub use frame::{Burst, Frame, FramePool};
 pub use functions::firewall::guards::LimitUnit;
 pub use functions::meter::MeterReading;
+#[doc(hidden)]
+pub use functions::reassembly::mark_restored_stream;
 pub use nf::{Changes, NetworkFunction, Packet};
 pub use pipe::{Pipe, PipeSettings, Stages, SteeredChain};
 pub use port::Port;

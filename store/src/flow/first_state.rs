@@ -23,6 +23,7 @@ use crate::pools::pool_set::PoolSet;
 use crate::pools::spec::PoolSpec;
 use crate::slot_set::SlotSet;
 use crate::table::lifetimes::Life;
+use crate::{Key, Value};
 
 /// The content of a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +70,7 @@ pub struct FirstState {
     /// The section with the large values, and the bytes that they count for.
     large: Vec<u8>,
     large_cost: u64,
+    amend: fn(&Key, &mut Value),
 }
 
 impl FirstState {
@@ -89,7 +91,15 @@ impl FirstState {
             pools: Vec::new(),
             large: Vec::new(),
             large_cost: 0,
+            amend: |_, _| {},
         }
+    }
+
+    /// Returns this state, which changes each value of the copies by this function.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn amending(self, amend: fn(&Key, &mut Value)) -> Self {
+        Self { amend, ..self }
     }
 
     /// Number of entries so far.
@@ -119,7 +129,8 @@ impl FirstState {
             taken.insert(slot);
         }
         let entries = snapshot_format::read_entries(entries)?;
-        for (key, entry, life) in entries.filter(|(_, entry, _)| taken.contains(entry.slot)) {
+        for (key, mut entry, life) in entries.filter(|(_, entry, _)| taken.contains(entry.slot)) {
+            (self.amend)(&key, &mut entry.value);
             let ttl_s = life.ok_or("an invalid lifetime")?.ttl_s();
             let life = Life::new(ttl_s, self.meta.time_ms);
             snapshot_format::write_entry(&mut self.entries, &key, &entry, life);

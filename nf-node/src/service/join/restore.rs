@@ -20,6 +20,7 @@ use crate::config::shared_settings::SharedSettings;
 use crate::service::state::error::{NodeError, RestoreError};
 use crate::service::state::in_force::InForce;
 use crate::service::state::replicas;
+use nearstate_packet_path::mark_restored_stream;
 use nearstate_placement::messages::backup_file::{BackupFileError, BackupReader};
 use nearstate_placement::system::SystemMachine;
 use nearstate_placement::system::pages::Pages;
@@ -195,7 +196,8 @@ impl Backup {
             let path = path.to_owned();
             RestoreError::State { path, source }
         };
-        let mut state = FirstState::new(slots.clone(), self.capacity, &self.pools, wall_ms());
+        let mut state = FirstState::new(slots.clone(), self.capacity, &self.pools, wall_ms())
+            .amending(mark_restored_stream);
         for place in 0..self.file.facts().shards.len() {
             let theirs = &self.file.facts().shards[place].slots;
             if theirs.iter().any(|slot| slots.contains(SlotId(*slot))) {

@@ -6,7 +6,7 @@
 //!         word 2  the flow's id in alerts
 //!         3, 4    for each direction, the first byte that the next segment probably needs
 //!         5, 6    for each direction, the number of ordered bytes
-//!         7       the rule that has blocked the flow
+//!         7       the rule that has blocked the flow 4, flags 1
 //!
 //! large   0       the stream to the server
 //! value   2^62    the stream to the client
@@ -87,6 +87,8 @@ pub(super) struct Summary {
     pub(super) is_passed: bool,
     /// Whether the flow is blocked, and all its entries have the short lifetime.
     pub(super) is_aborted: bool,
+    /// For each direction: whether bytes may have passed since the backup that had the flow.
+    pub(super) is_restored: [bool; 2],
     pub(super) blocking_rule: u32,
     pub(super) reopening: Option<Reopening>,
     pub(super) flow_id: u64,
@@ -113,7 +115,7 @@ impl Head {
     pub(super) fn encode(&self) -> Value {
         let Summary { phase, is_client_high, has_spoken, is_closing, reopening, flow_id, .. } =
             self.summary;
-        let Summary { is_passed, is_aborted, blocking_rule, .. } = self.summary;
+        let Summary { is_passed, is_aborted, is_restored, blocking_rule, .. } = self.summary;
         let is_of_server = reopening.is_some_and(|it| it.direction == Direction::ToClient);
         let [client, server] = has_spoken;
         let flags = pack([
@@ -132,11 +134,12 @@ impl Head {
             | u64::from(reopening.map_or(0, |it| it.base)) << 32;
         let [a, b] = self.needed_from;
         let [c, d] = self.ordered;
-        Value([self.tag, word, flow_id, a, b, c, d, blocking_rule.into()])
+        let last = u64::from(blocking_rule) | u64::from(pack(is_restored)) << 32;
+        Value([self.tag, word, flow_id, a, b, c, d, last])
     }
 
     pub(super) fn decode(value: &Value) -> Self {
-        let [tag, word, flow_id, a, b, c, d, rule] = value.0;
+        let [tag, word, flow_id, a, b, c, d, last] = value.0;
         let phase = match word as u8 {
             0 => Phase::Followed,
             1 => Phase::Released,
@@ -164,7 +167,8 @@ impl Head {
                 is_closing,
                 is_passed,
                 is_aborted,
-                blocking_rule: rule as u32,
+                is_restored: unpack((last >> 32) as u8),
+                blocking_rule: last as u32,
                 reopening,
                 flow_id,
             },

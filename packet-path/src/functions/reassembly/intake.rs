@@ -263,7 +263,10 @@ impl<R: StreamReader> Intake<'_, R> {
         let bytes = segment.payload.get(before_stream..).unwrap_or_default();
         let data = Placed { direction, start: start.max(0) as u64, bytes };
         let is_implausible = !self.is_plausible(flow, segment, start);
-        if is_implausible {
+        // The receiver may have the bytes of the hole, and would take these without a reader.
+        let follows_backup =
+            flow.summary.is_restored[direction as usize] && data.start > half.ordered;
+        if is_implausible || follows_backup {
             self.refuse(Fault::Misplaced)?;
         }
         if is_implausible || (start < 0 && bytes.is_empty()) {
@@ -329,6 +332,7 @@ impl<R: StreamReader> Intake<'_, R> {
         arrival.fresh = fresh.unwrap_or(half.ordered..half.ordered);
         arrival.ordered = ordered_from..half.ordered;
         arrival.follows_gap = resumed_at.is_some();
+        flow.summary.is_restored[data.direction as usize] &= arrival.ordered.is_empty();
         arrival.is_last = half.end == Some(half.ordered) && (!was_complete || is_last);
         let mut needed =
             arrival.fresh.start.saturating_sub(CONTEXT_BYTES)..arrival.fresh.end + CONTEXT_BYTES;

@@ -27,6 +27,7 @@ mod terms;
 pub(crate) mod tests;
 
 pub use reader::{Interest, Reading, Ruling, STATE_BYTES_MAX, StoredState, StreamReader};
+pub use terms::mark_restored_stream;
 pub(crate) use terms::{DOMAIN_STREAMS, STREAMS};
 
 use super::ftp::InsideNumbers;

@@ -4,7 +4,7 @@ use super::connection::{Head, Phase};
 use super::intake::Fault;
 use crate::extension::{Counter, Reason, Setup, State, Term};
 use crate::functions::firewall::domains::describe_denial;
-use crate::packet::headers::ipv6;
+use crate::packet::headers::{ipv6, tcp};
 use crate::verdict::DropReason;
 use nearstate_store::{Key, Value};
 
@@ -94,6 +94,17 @@ impl Counts {
             Fault::Full => self.full,
             Fault::Blocked => self.blocked,
         }
+    }
+}
+
+/// Marks an entry of a backup, because its streams may lack bytes that have passed since.
+#[doc(hidden)]
+pub fn mark_restored_stream(key: &Key, value: &mut Value) {
+    let is_stream = [STREAMS.kind, DOMAIN_STREAMS.kind].contains(&key.kind());
+    if is_stream && key.protocol() == tcp::PROTOCOL {
+        let mut head = Head::decode(value);
+        head.summary.is_restored = [true; 2];
+        *value = head.encode();
     }
 }
 

@@ -3,8 +3,9 @@
 use super::{CLIENT, PASSES, SERVER, SIDES, Talk, name};
 use crate::Event;
 use crate::extension::Fate;
-use crate::functions::reassembly::STREAMS;
+use crate::functions::reassembly::{STREAMS, mark_restored_stream};
 use crate::packet::headers::tcp::flags::{ACK, FIN, RST, SYN, URG};
+use nearstate_store::{Entry, Fill, Transaction, Write};
 
 const SMALL: &str = "reassembly = { direction_bytes = 262144, subscriber_bytes = 300000";
 
@@ -226,4 +227,22 @@ fn a_connection_that_goes_on_after_a_reset_keeps_its_bytes() {
     talk.acknowledge(CLIENT, 0);
     talk.cluster.advance_ms(400_000);
     assert_eq!(talk.data(CLIENT, 0, "other"), "stream-conflict");
+}
+
+#[test]
+fn after_a_restore_no_data_passes_behind_bytes_that_the_backup_lacks() {
+    let mut talk = connected("");
+    assert_eq!(talk.data(CLIENT, 0, "1234"), PASSES);
+    let (key, Entry { slot, mut value, .. }) = talk.cluster.entries(STREAMS.kind)[0];
+    mark_restored_stream(&key, &mut value);
+    let mut changes = Transaction { slot, ..Transaction::default() };
+    changes.writes.push(Write::Put { key, value, fill: Fill::default(), ttl_s: 60 });
+    assert!(talk.cluster.commit(&changes));
+    talk.kill_all();
+    assert_eq!(talk.data(CLIENT, 0, "1234"), PASSES);
+    assert_eq!(talk.data(CLIENT, 8, "9"), "stream-misplaced");
+    // The next byte shows that none is missing in its direction.
+    assert_eq!(talk.data(CLIENT, 4, "5"), PASSES);
+    assert_eq!(talk.data(CLIENT, 8, "9"), PASSES);
+    assert_eq!(talk.data(SERVER, 8, "9"), "stream-misplaced");
 }
