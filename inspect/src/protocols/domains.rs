@@ -5,11 +5,12 @@
 
 use super::context::Parser;
 use super::detect::{Answer, PROBE_BYTES_MAX};
+use super::http::{Http, Phase};
 use super::limits::Limit;
 use super::message::{Content, bit};
 use super::{Message, Notes, ProtocolScratch, ProtocolState, dns, quic};
 use crate::buffer::{Application, Buffer};
-use crate::input::{Arrival, Direction, Packet, Stream};
+use crate::input::{Arrival, Direction, Packet, STREAM_READ_BYTES_MAX, Stream};
 use arrayvec::{ArrayString, ArrayVec};
 use core::net::IpAddr;
 
@@ -21,6 +22,8 @@ const DATAGRAMS_MAX: u8 = 64;
 const NEGOTIATION_DATAGRAMS_MAX: u8 = 6;
 /// The same for a client, and for an idle connection of HTTP/2. A hello or head is shorter.
 const CLIENT_BYTES_MAX: u64 = 160 << 10;
+/// A longer line `Host` counts only at the end of its head.
+const HOST_LINE_BYTES_MAX: u64 = 300;
 /// The limits that may hide a name.
 const HIDING: [Limit; 4] = [Limit::Gap, Limit::HttpHead, Limit::HttpSyntax, Limit::TlsHello];
 
@@ -149,6 +152,23 @@ impl DomainState {
         })
     }
 
+    /// Reads a new line `Host` in an unfinished head, so that a denied server gets no later field.
+    fn early_claim(&self, arrival: &Arrival, stream: &mut dyn Stream) -> Option<Claim> {
+        let client = &self.protocol.sides[0];
+        let is_in_head = matches!(client.parser, Parser::Http(Http { phase: Phase::Fields, .. }));
+        if !is_in_head || arrival.ordered.is_empty() {
+            return None;
+        }
+        let context = arrival.ordered.start.saturating_sub(HOST_LINE_BYTES_MAX);
+        let from = context.max(client.cursor.start()).max(arrival.run.start);
+        let to = arrival.ordered.end.min(from + STREAM_READ_BYTES_MAX as u64);
+        // The first line is the start line, or a part of another one.
+        let lines = stream.bytes(from.min(to)..to).split_inclusive(|it| *it == b'\n').skip(1);
+        let mut fields = lines.filter_map(|it| it.strip_suffix(b"\n")?.split_at_checked(5));
+        let host = fields.find(|it| it.0.eq_ignore_ascii_case(b"host:"))?.1.trim_ascii();
+        (!host.is_empty()).then(|| Claim::of_host(host))
+    }
+
     /// Notes a protocol without names. Returns whether the first claim is overdue.
     fn review_stream(&mut self, direction: Direction, bytes: u64) -> bool {
         let client = &self.protocol.sides[0];
@@ -227,6 +247,9 @@ impl DomainFinder {
         let is_overdue = match stream {
             Some((arrival, stream)) => {
                 protocol.on_stream(&mut self.0, packet, arrival, stream, &mut on_message);
+                if is_of_client && let Some(claim) = state.early_claim(arrival, stream) {
+                    visit(Sighting::Claim(&claim));
+                }
                 state.review_stream(packet.direction, arrival.ordered.end)
             }
             None if packet.header.protocol == 17 => {

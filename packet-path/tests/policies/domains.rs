@@ -55,8 +55,24 @@ fn no_forbidden_domain_passes_in_any_pieces() {
         assert!(scattered(GOOD).iter().all(|talk| gateway.passes(talk)));
         for mut talk in scattered(BAD) {
             talk.turns.truncate(1);
-            assert_eq!(gateway.progress(&talk), talk.len() - 1);
+            let is_http_1 = talk.turns[0].concat().starts_with(b"GET ");
+            let earliest = if is_http_1 { 2 } else { talk.len() - 1 };
+            assert!((earliest..talk.len()).contains(&gateway.progress(&talk)));
         }
+    }
+}
+
+#[test]
+fn a_denied_server_gets_no_segment_behind_the_line_with_its_name() {
+    let mut gateway = gateway(ALLOW_LIST, "");
+    for bytes in [7, 1400] {
+        let talk = |name| {
+            let head = format!("GET / HTTP/1.1\r\nhOST: {name}\r\nCookie: {:3000}\r\n\r\n", 1);
+            Talk::tcp(80, &[head.as_bytes(), RESPONSE]).in_segments(bytes)
+        };
+        assert!(gateway.passes(&talk(GOOD)));
+        let before_end_of_line = "GET / HTTP/1.1\r\nhOST: \r".len() + BAD.len();
+        assert_eq!(gateway.progress(&talk(BAD)), 2 + before_end_of_line / bytes);
     }
 }
 
