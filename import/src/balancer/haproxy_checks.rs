@@ -30,6 +30,10 @@ struct Request {
     headers: Vec<String>,
     send: Vec<u8>,
     expected: Vec<Vec<u8>>,
+    /// The bytes of `send` before the last expected answer.
+    answered_bytes: usize,
+    /// Whether an acknowledgement tells more than that a login, ping or logout has worked.
+    needs_acknowledgement: bool,
 }
 
 impl<'a> Probe<'a> {
@@ -101,6 +105,10 @@ fn mysql_login(user: &str) -> Option<Vec<u8>> {
     Some([&[u8::try_from(body.len()).ok()?, 0, 0, 1][..], &body, b"\x01\0\0\0\x01"].concat())
 }
 
+fn is_acknowledgement(answer: &[u8]) -> bool {
+    answer == b"+OK" || answer == b"+PONG"
+}
+
 fn from_hex(digits: &str) -> Option<Vec<u8>> {
     (0..digits.len())
         .step_by(2)
@@ -170,14 +178,24 @@ impl Request {
         self.expected.push(expected.into());
     }
 
-    /// Of several answers, a probe can skip only those by which Redis acknowledges a command.
+    /// A probe expects one text. So it joins the acknowledgements of Redis, or skips harmless ones.
     fn expect(&mut self, text: Vec<u8>) -> Option<&'static str> {
+        let command = self.send[self.answered_bytes..].to_ascii_uppercase();
+        self.answered_bytes = self.send.len();
+        let is_harmless = command
+            .split_inclusive(|it| *it == b'\n')
+            .all(|line| [b"AUTH", b"PING", b"QUIT"].iter().any(|it| line.starts_with(*it)));
+        self.needs_acknowledgement |= is_acknowledgement(&text) && !is_harmless;
         self.expected.push(text);
-        if self.expected.len() == 1 {
-            return Some("");
+        match self.expected.iter().filter(|it| !is_acknowledgement(it)).count() {
+            0 => Some(""),
+            _ if self.expected.len() == 1 => Some(""),
+            1 if !self.needs_acknowledgement => Some(
+                "the probe does not check +OK and +PONG, so a server passes that gives the other \
+                 answer while it refuses the login or loads its data",
+            ),
+            _ => None,
         }
-        self.expected.remove(self.expected.iter().position(|it| it == b"+OK" || it == b"+PONG")?);
-        Some("the probe sends all commands at once, and does not wait for +OK and +PONG")
     }
 
     fn http(&mut self, words: &[&str]) -> Option<()> {
@@ -241,7 +259,11 @@ impl Request {
         if !self.send.is_empty() {
             keys.text("send", probe_text(&self.send));
         }
-        self.expected.iter().for_each(|it| keys.text("expect", probe_text(it)));
+        let main = self.expected.iter().find(|it| !is_acknowledgement(it)).cloned();
+        let expected = main.unwrap_or_else(|| self.expected.join(&b"\r\n"[..]));
+        if !expected.is_empty() {
+            keys.text("expect", probe_text(&expected));
+        }
         keys
     }
 }
