@@ -31,7 +31,8 @@ impl ClusterStatus {
         ];
         let of_reserves = [self.missing_replicas(), self.lagging_replicas(), self.key_change()];
         let mut all: Vec<Finding> = of_cluster.into_iter().flatten().collect();
-        all.extend(self.members.iter().flat_map(MemberStatus::findings));
+        let is_hidden = self.attracts_no_packets();
+        all.extend(self.members.iter().flat_map(|it| it.findings(is_hidden)));
         all.extend(of_reserves.into_iter().flatten());
         all.extend(self.shortages.iter().cloned());
         all.extend(self.placement_warnings().iter().map(|words| {
@@ -41,6 +42,12 @@ impl ClusterStatus {
         }));
         all.sort_by_key(|finding| finding.severity);
         all
+    }
+
+    /// Whether no node announces a route, although the cluster is to serve.
+    fn attracts_no_packets(&self) -> bool {
+        let mut answering = self.members.iter().filter(|it| it.report().is_some());
+        answering.all(|it| it.counter("bgp_announces_nothing") > 0 && it.counter("silent") == 0)
     }
 
     fn lost_majorities(&self) -> Option<Finding> {
@@ -279,6 +286,7 @@ impl MemberStatus {
             (self.counter("bgp_announces_nothing") > 0).then_some(NodeFault::AnnouncesNothing),
             (self.counter("attachments_misplaced") > 0).then_some(NodeFault::Misplaced),
             (self.counter("ports_blocked") > 0).then_some(NodeFault::PortBlocked),
+            (self.counter("address_flaps") > 0).then_some(NodeFault::Flapping),
             (self.counter("uplinks_down") > 0).then(|| NodeFault::UplinkDown(self.dead_uplinks())),
             (sessions > 0).then_some(NodeFault::SessionsDown(sessions)),
             (of_edge > 0).then_some(NodeFault::EdgeSessionsDown(of_edge)),
@@ -289,7 +297,8 @@ impl MemberStatus {
         all.into_iter().flatten().collect()
     }
 
-    fn findings(&self) -> Vec<Finding> {
+    /// `is_hidden` tells that no other node announces a route either.
+    fn findings(&self, is_hidden: bool) -> Vec<Finding> {
         let node = self.member.label();
         let subject = Subject::Node(self.member.id);
         let faults = self.faults();
@@ -303,8 +312,9 @@ impl MemberStatus {
             return vec![Finding::warning(subject, format!("Other nodes suspect {node}."), advice)];
         }
         let finding = |fault: &NodeFault| {
-            use NodeFault::{Bypassed, Stalled, UnusableSettings};
-            let is_lossy = matches!(fault, Stalled | UnusableSettings | Bypassed);
+            use NodeFault::{AnnouncesNothing, Bypassed, Stalled, UnusableSettings};
+            let is_lossy = matches!(fault, Stalled | UnusableSettings | Bypassed)
+                || is_hidden && matches!(fault, AnnouncesNothing);
             let finding = if is_lossy { Finding::critical } else { Finding::warning };
             finding(subject, format!("{node}: {}.", fault.what()), fault.advice())
         };
@@ -330,6 +340,7 @@ enum NodeFault {
     SilentNextHops(Vec<SilentNextHop>),
     Misplaced,
     PortBlocked,
+    Flapping,
     Silent,
     UplinkDown(String),
     AnnouncesNothing,
@@ -357,6 +368,7 @@ impl NodeFault {
             Self::AnnouncesNothing => "it announces no routes by BGP".to_owned(),
             Self::Misplaced => "its attachments do not fit the zones or the uplinks".to_owned(),
             Self::PortBlocked => "one of its links is up, but passes no frames".to_owned(),
+            Self::Flapping => "it keeps taking the shared Ethernet address over".to_owned(),
             Self::Silent => "it is silent, and forwards nothing".to_owned(),
             Self::UplinkDown(names) => format!("an uplink is down: {names}"),
             Self::SessionsDown(peers) => format!("it has no BGP session with {peers} of its peers"),
@@ -396,6 +408,7 @@ impl NodeFault {
             Self::EdgeUnreadable => "Give it the program of the other nodes.",
             Self::Misplaced => "Its log names them.",
             Self::PortBlocked => "Its log names the attachment. Check that port of the switch.",
+            Self::Flapping => "Check the switch and the load, or raise `router.poll-ms`.",
             Self::Silent => "Run `nearstate take-over` on the old gateway.",
             Self::UplinkDown(_) => {
                 "If `nearstate routes` shows its gateway as up, none of its `probes` answers."
@@ -519,6 +532,20 @@ mod tests {
         let counter = ("interfaces_down".to_owned(), 1);
         let down = found(|all| all[1].as_mut().unwrap().counters.push(counter));
         assert_eq!(down, [said(Warning, "n2 (id 2): one of its interfaces is down.")]);
+    }
+
+    #[test]
+    fn a_cluster_in_which_no_node_announces_a_route_is_critical() {
+        let worst = |nodes: usize, names: &[&str]| {
+            let counters = Vec::from_iter(names.iter().map(|it| (it.to_string(), 1)));
+            let set = |it: &mut Result<StatusReport, String>| {
+                it.as_mut().unwrap().counters.clone_from(&counters);
+            };
+            found(|all| all[..nodes].iter_mut().for_each(set))[0].0
+        };
+        assert_eq!([2, 3].map(|it| worst(it, &["bgp_announces_nothing"])), [Warning, Critical]);
+        assert_eq!(worst(3, &["bgp_announces_nothing", "silent"]), Warning);
+        assert_eq!(worst(1, &["address_flaps"]), Warning);
     }
 
     #[test]

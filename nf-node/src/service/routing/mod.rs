@@ -30,6 +30,7 @@ use crate::router::edge::SessionLanes;
 use crate::router::ended::{EndedConnection, PROVOKED_MAX};
 use crate::router::layout::{Layout, LayoutParts};
 use crate::router::peers::BfdEnds;
+use core::sync::atomic::AtomicBool;
 use core::time::Duration;
 use futures::future::join_all;
 use interfaces::LinkChanges;
@@ -120,6 +121,8 @@ pub(crate) struct Routing {
     shut: watch::Sender<Vec<String>>,
     /// Renewed once a second.
     pub(crate) outages: watch::Sender<Outages>,
+    /// Whether the node keeps taking the shared Ethernet address over. Renewed once a second.
+    pub(crate) is_flapping: AtomicBool,
     applied: tokio::sync::Mutex<Applied>,
     second_probes: SecondProbes,
     socket_lanes: OnceLock<Arc<SessionLanes>>,
@@ -150,6 +153,7 @@ impl Routing {
             stock,
             shut,
             outages,
+            is_flapping: AtomicBool::new(false),
             applied,
             second_probes,
             socket_lanes,

@@ -12,12 +12,14 @@
 //! packet of a failed session, in the name of the dead node.
 #![expect(clippy::disallowed_methods, reason = "the edge: asks the host of another node")]
 
+use super::flapping::TakeoverWatch;
 use crate::pipe::Stages as _;
 use crate::router::peers::BfdEnds;
 use crate::service::messages::routing_state::{RoutingQuestion, RoutingState, Standing};
 use crate::service::routing::{Outages, Routing};
 use crate::service::state::node_state::NodeState;
 use core::net::SocketAddr;
+use core::sync::atomic::Ordering;
 use core::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -167,11 +169,14 @@ pub(crate) async fn run(state: &NodeState, store: &Store) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut known = Standings::new();
     let mut lacked = BTreeSet::new();
+    let mut takeovers = TakeoverWatch::default();
     let mut questions = FuturesUnordered::new();
     let mut reports = FuturesUnordered::new();
     loop {
         tokio::select! {
             _ = ticks.tick() => {
+                let count = routing.layout().board.election.takeovers();
+                routing.is_flapping.store(takeovers.is_flapping(count), Ordering::Relaxed);
                 // The answers must be younger than a fault, which may have hit all nodes.
                 let lacking = routing.layout().lacking(&state.served().default.chain.topology());
                 let lasting = &core::mem::replace(&mut lacked, lacking) & &lacked;

@@ -2,6 +2,7 @@
 
 mod announcements;
 mod answers;
+mod flapping;
 mod member_watch;
 mod metrics;
 pub(crate) mod orders;
@@ -14,6 +15,7 @@ use crate::service::routing::misfits;
 use crate::service::scrape::{Definition, Scrape};
 use crate::service::state::feature::{Answering, Asked, Feature, StatusCounts};
 use crate::service::state::node_state::NodeState;
+use core::sync::atomic::Ordering;
 use futures::future::BoxFuture;
 
 pub(super) struct Routing;
@@ -51,6 +53,7 @@ impl Feature for Routing {
         let Some(routing) = node.routing() else { return };
         counts.add("attachments_misplaced", misfits(&routing.layout(), &topology).len() as u64);
         counts.add("ports_blocked", routing.layout().board.election.is_yielding().into());
+        counts.add("address_flaps", routing.is_flapping.load(Ordering::Relaxed).into());
         if let Some(bgp) = answers::bgp(routing) {
             let down = bgp.peers.iter().filter(|peer| !peer.is_established());
             counts.add("bgp_announces_nothing", bgp.obstacle.is_some().into());
