@@ -101,7 +101,8 @@ fn short_service(table: &ServiceTimeoutConfig) -> Option<String> {
 #[doc(hidden)]
 pub fn of_router(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
     let networks = chain.inside.iter().filter_map(lone_network);
-    networks.chain(routes::of(router, chain)).chain(of_chain(chain)).collect()
+    let of_router = routes::of(router, chain).into_iter().chain(routes::of_targets(router, chain));
+    networks.chain(of_router).chain(of_chain(chain)).collect()
 }
 
 /// Warns about a network's first address without a prefix length.

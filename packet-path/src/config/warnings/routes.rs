@@ -3,11 +3,12 @@
 use super::unused::{is_martian, named_hosts};
 use crate::config::address_plan::{NATS, addresses_of, section};
 use crate::config::chain::{ChainConfig, ZoneSide};
-use crate::config::router::{PeerPolicy, Route, RouterConfig, RouterSide, side_name};
+use crate::config::router::{BgpPeer, PeerPolicy, Route, RouterConfig, RouterSide, side_name};
 use crate::nf::topology::OUTSIDE;
 use crate::packet::prefix::Prefix;
 use core::net::IpAddr;
 use nearstate_placement::Side;
+use nearstate_routing::Announce;
 use std::collections::BTreeSet;
 
 /// Returns the warnings about a router that serves this chain.
@@ -53,6 +54,7 @@ pub(super) fn of(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
     all.extend(unsent.map(|it| PeerPolicy::unsent_prepend(it.address)));
     all.extend(missing_routes(router, chain));
     all.extend(unknown_names(router, chain));
+    all.extend(baseless_default(router, chain));
     let sources: BTreeSet<_> = chain.services().iter().flat_map(|it| &it.source_nat).collect();
     all.extend(sources.into_iter().filter_map(|source| {
         let why = why_unanswered(router, source.to_canonical())?;
@@ -61,6 +63,17 @@ pub(super) fn of(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
         ))
     }));
     all
+}
+
+/// Warns of a tenant's forwards and backends that lead to its router. Releases have accepted them.
+pub(super) fn of_targets(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
+    let is_router = |host| is_own(router, host) && !is_external(chain, host);
+    let wrong = named_hosts(chain).into_iter().filter(|(_, host)| is_router(*host));
+    Vec::from_iter(
+        wrong.map(|(key, host)| {
+            format!("`{key}`: {host} is the router's own address: name a server")
+        }),
+    )
 }
 
 /// Returns why the answers of backends may miss an address of source NAT.
@@ -144,7 +157,10 @@ fn reached(side: &RouterSide) -> impl Iterator<Item = Prefix> {
 
 /// Returns the side of a further attachment.
 fn side_of(attachment: &RouterSide, chain: &ChainConfig) -> Side {
-    let name = attachment.zone.as_deref().unwrap_or_default();
+    side_of_zone(attachment.zone.as_deref().unwrap_or_default(), chain)
+}
+
+fn side_of_zone(name: &str, chain: &ChainConfig) -> Side {
     let is_outer = chain.zones.iter().any(|it| it.name == name && it.side == ZoneSide::Outside);
     if is_outer || name == OUTSIDE { Side::Outside } else { Side::Inside }
 }
@@ -165,6 +181,33 @@ fn unknown_names(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
     idle.chain(missing).collect()
 }
 
+/// Returns the peers on the attachments of a side.
+fn peers_on<'a>(
+    side: Side,
+    router: &'a RouterConfig,
+    chain: &'a ChainConfig,
+) -> impl Iterator<Item = &'a BgpPeer> {
+    router.peers().iter().filter(move |peer| {
+        let found = router.attachment_of(peer).map(|it| side_of_zone(it.zone, chain));
+        found == Some(side)
+    })
+}
+
+/// Warns about a default route for hosts inside that leads only to the outside's own networks.
+fn baseless_default(router: &RouterConfig, chain: &ChainConfig) -> Option<String> {
+    let mut inside = peers_on(Side::Inside, router, chain);
+    let peer = inside.find(|it| it.announce.contains(&Announce::Default))?.address;
+    let has_way = router.has_one_side()
+        || router.named().flat_map(|it| &it.config.routes).any(|it| it.to.length() == 0)
+        || peers_on(Side::Outside, router, chain).any(|it| !it.accept.is_empty());
+    (!has_way).then(|| {
+        format!(
+            "`router.bgp.peer`: the node announces `default` to {peer}, but has neither a default \
+             route nor a peer with `accept` outside, so it drops most packets as `no-route`"
+        )
+    })
+}
+
 /// Warns about parts of the chain that no packet can reach.
 fn missing_routes(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
     let mut all = Vec::new();
@@ -180,14 +223,15 @@ fn missing_routes(router: &RouterConfig, chain: &ChainConfig) -> Vec<String> {
         let further = router.attachments.iter().filter(move |it| side_of(it, chain) == side);
         reached(router.side(side)).chain(further.flat_map(reached))
     };
-    for prefix in chain.inside.iter().filter(|prefix| !is_martian(prefix)) {
+    let learns_inside = peers_on(Side::Inside, router, chain).any(|it| !it.accept.is_empty());
+    for prefix in chain.inside.iter().filter(|prefix| !is_martian(prefix) && !learns_inside) {
         let overlaps = |to: Prefix| holds(&to, prefix.address()) || holds(prefix, to.address());
         if !of_side(Side::Inside).any(overlaps) {
             warn("chain.inside", prefix.to_string(), Side::Inside);
         }
     }
     for (key, host) in named_hosts(chain) {
-        if !of_side(Side::Inside).any(|to| holds(&to, host)) {
+        if !learns_inside && !of_side(Side::Inside).any(|to| holds(&to, host)) {
             warn(key, host.to_string(), Side::Inside);
         }
     }
@@ -233,6 +277,32 @@ mod tests {
         let router: RouterConfig = toml::from_str(&ROUTER.replace(from, to)).unwrap();
         router.check().unwrap();
         of(&router, &toml::from_str(&CHAIN.replace(from, to)).unwrap())
+    }
+
+    #[test]
+    fn a_forward_to_the_router_gets_a_warning() {
+        let router = toml::from_str(ROUTER).unwrap();
+        let count = |to| {
+            of_targets(&router, &toml::from_str(&CHAIN.replace("10.0.0.8", to)).unwrap()).len()
+        };
+        assert_eq!(["10.0.0.8", "10.0.0.1"].map(count), [0, 1]);
+    }
+
+    #[test]
+    fn a_side_needs_routes_or_a_peer_that_gives_them() {
+        let warnings = |inside: &str, outside: &str| {
+            let router = format!(
+                "inside.addresses = ['10.0.0.1/24']\noutside.addresses = ['192.0.2.2/24']\n\
+                 [bgp]\nas = 1\npeer = [{{ address = '10.0.0.2', as = 2, {inside} }}, \
+                 {{ address = '192.0.2.1', as = 2, {outside} }}]"
+            );
+            of(&toml::from_str(&router).unwrap(), &toml::from_str(CHAIN).unwrap()).concat()
+        };
+        let [gives, takes] = ["accept = ['all']", "announce = ['default']"];
+        assert_eq!(warnings(gives, takes), "");
+        assert!(warnings(takes, takes).contains("announces `default` to 10.0.0.2"));
+        let learned = warnings(takes, gives);
+        assert!(!learned.contains("`default`") && learned.contains("240.0.1.0/24"), "{learned}");
     }
 
     #[test]
