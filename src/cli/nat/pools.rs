@@ -13,8 +13,8 @@ use std::time::Duration;
 
 /// Most closing addresses that the text names.
 const NAMED_MAX: usize = 5;
-const FULLEST: &str =
-    "fullest: use of the fullest slot; at 100 % its hosts get no new port block\n";
+const FULLEST: &str = "fullest: use of the fullest slot; at 100 % its hosts get no new port block\n\
+                       a named pool counts with the other addresses, and can be full sooner\n";
 const BUSIEST: &str = "fullest: without blocks, one slot's ports at the busiest server; near \
                        100 % some flows to it fail\n";
 
