@@ -223,14 +223,7 @@ fn no_denial_stays_behind_when_a_forward_moves() {
 }
 
 #[test]
-fn forwards_of_later_addresses_open_no_hairpin() {
-    let all = rules(&(prerouting(FORWARD) + &forwarding("ct status dnat accept")));
-    let at = |start: &str| all.iter().position(|it| it.starts_with(start)).expect(start);
-    assert!(at("deny in any from 192.0.2.2") < at("allow in"), "{all:?}");
-}
-
-#[test]
-fn a_gateway_with_a_dmz_and_no_forward_denies_hairpins_already() {
+fn a_gateway_with_a_dmz_and_no_forward_judges_hairpins_already() {
     let link = |name: &str, address: &str| Link {
         name: name.to_owned(),
         addresses: vec![address.parse().unwrap()],
@@ -246,7 +239,7 @@ fn a_gateway_with_a_dmz_and_no_forward_denies_hairpins_already() {
            oifname wan masquerade\n}\n}\n";
     let settings =
         import(&[Source::new("old", text.as_bytes())], &options, &Files).unwrap().settings;
-    assert!(settings.contains(" to 192.0.2.2 name no-hairpin\""), "{settings}");
+    assert!(settings.contains("judges_hairpins = true"), "{settings}");
 }
 
 #[test]
@@ -300,4 +293,23 @@ fn probes_of_mysql_and_ldap_log_in_and_expect_success() {
             assert!(settings.contains(&key), "{key} is not in {settings}");
         }
     }
+}
+
+#[test]
+fn no_answer_of_redis_stands_in_for_another_one() {
+    let expected = |steps: &[(&str, &str)]| {
+        let step = |(send, expect): &(&str, &str)| {
+            format!(" tcp-check send {send}\\r\\n\n tcp-check expect string {expect}\n")
+        };
+        let steps = String::from_iter(steps.iter().map(step));
+        let import = proxy(&format!(" option tcp-check\n{steps} server a 10.0.0.1:1 check"));
+        let settings = import.settings.split("expect = ").nth(1)?.to_owned();
+        settings.split('"').nth(1).map(str::to_owned)
+    };
+    let [set, quit] = [(r"SET\ k\ 1", "+OK"), ("QUIT", "+OK")];
+    let role = ("INFO", "role:master");
+    assert_eq!(expected(&[set, quit]).unwrap(), r"+OK\r\n+OK");
+    assert_eq!(expected(&[(r"AUTH\ a", "+OK"), ("PING", "+PONG")]).unwrap(), r"+OK\r\n+PONG");
+    assert_eq!(expected(&[("PING", "+PONG"), role, quit]).unwrap(), "role:master");
+    assert_eq!([expected(&[set, role]), expected(&[role, set])], [None, None]);
 }

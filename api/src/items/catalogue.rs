@@ -113,6 +113,11 @@ impl Catalogue {
         is_inside && !has(&self.chain["nat"]["addresses"])
     }
 
+    /// Whether a hairpin can join two inside zones.
+    pub(super) fn has_inside_zones(&self) -> bool {
+        members(&self.chain["zone"]).iter().filter(|it| it["side"] != "outside").count() > 1
+    }
+
     pub(super) fn rule_named(&self, name: &str) -> Option<usize> {
         self.rules.iter().position(|it| it.name.as_deref() == Some(name))
     }

@@ -1,7 +1,6 @@
 //! Adds, changes and removes one item in a document. The cluster checks the result. Pure.
 
 use super::catalogue::{Catalogue, Item, RULES, SERVICES};
-use super::hairpins::{Denial, has_moved};
 use super::kinds::{ItemKind, Keys, plain};
 use super::refused;
 use super::rules::{NamedRule, Target};
@@ -67,10 +66,6 @@ impl ItemChange {
             _ if old.is_none() && new.is_none() => {}
             ItemKind::Rules => editor.set_rule(old.as_ref().map(|it| it.at), new.as_ref())?,
             ItemKind::Backends => editor.set_backend(&self.name, old.as_ref(), new.as_ref())?,
-            ItemKind::Forwards => {
-                editor.set_table(self.kind, old.as_ref(), new.clone())?;
-                editor.follow_hairpins(old.as_ref().map(|it| &it.keys), new.as_ref())?;
-            }
             kind => editor.set_table(kind, old.as_ref(), new)?,
         }
         match editor.document.to_string() {
@@ -329,21 +324,6 @@ impl Editor {
             self.check_sharing(old, before.as_ref(), &target, &from)?;
         }
         self.set_rule(own, json!({ "name": name, "rule": rule }).as_object())
-    }
-
-    /// Moves the denial of a forward's hairpins with the forward.
-    fn follow_hairpins(&mut self, old: Option<&Keys>, new: Option<&Keys>) -> Result<(), Problem> {
-        let left = old.filter(|old| new.is_none_or(|new| has_moved(old, new))).and_then(Denial::of);
-        let left = left.filter(|it| self.before.rule_named(&it.name).is_some());
-        let needed = new.and_then(|new| Denial::after(&self.before, old, new));
-        for (denial, stays) in left.map(|it| (it, false)).into_iter().chain(needed.zip(Some(true)))
-        {
-            // Each edit shifts the positions of the rules.
-            self.before = Catalogue::of(&self.document);
-            let at = self.before.rule_named(&denial.name);
-            self.set_rule(at, denial.keys().as_object().filter(|_| stays))?;
-        }
-        Ok(())
     }
 
     /// Refuses a rule that would also decide on the clients of another forward or service.

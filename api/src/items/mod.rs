@@ -7,7 +7,6 @@
 mod catalogue;
 mod console;
 mod edit;
-mod hairpins;
 mod kinds;
 mod new_tenant;
 mod rules;

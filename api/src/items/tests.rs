@@ -1,6 +1,5 @@
 //! Edits of each kind of item, in each layout of a document.
 
-use super::rules::NamedRule;
 use super::*;
 use ItemKind::*;
 use nearstate_nf_node::Chain;
@@ -182,48 +181,6 @@ fn an_item_without_its_own_rule_warns_when_its_flows_change() {
 }
 
 #[test]
-fn a_new_or_moved_forward_of_an_imported_gateway_gets_no_hairpins() {
-    let document = &mut TABLES.to_owned();
-    edit(document, Forwards, Order::Add, "a | external=192.0.2.2:443 | inside=10.0.3.5");
-    edit(document, Rules, Order::Add, "no-hairpin | rule=deny out tcp to 192.0.2.2 port not 443");
-    let mut denials = |order: fn(Keys) -> Order, name: &str, keys: &[(&str, &str)]| {
-        let order = order(Forwards.read(keys.iter().copied()));
-        let change = ItemChange { kind: Forwards, name: name.to_owned(), order };
-        let new = change.apply_to(document).unwrap();
-        let warnings = change.warnings(document, &new).concat();
-        *document = new;
-        let is_own = |it: &NamedRule| it.name.as_ref().is_some_and(|it| it.contains("hairpin-"));
-        let rules = Catalogue::read(document).unwrap().rules;
-        assert!(!rules.iter().skip_while(|it| is_own(it)).any(is_own), "they come first");
-        let is_named =
-            rules[0].name.as_ref().is_some_and(|it| warnings.contains(&format!("rule {it} ")));
-        (
-            Vec::from_iter(rules.into_iter().take_while(is_own).map(|it| it.rule)).join("; "),
-            is_named,
-        )
-    };
-    let [old, moved] =
-        ["2 port 443", "3 port 80-81"].map(|it| format!("deny out tcp to 192.0.2.{it}"));
-    assert_eq!(denials(Order::Change, "a", &[("from", "192.0.2.7")]), (String::new(), false));
-    let renamed = [("inside", "10.0.0.5"), ("name", "b")];
-    assert_eq!(denials(Order::Change, "a", &renamed), (old, true));
-    assert_eq!(denials(Order::Change, "b", &[("external", "192.0.2.3:80-81")]), (moved, true));
-    assert_eq!(denials(|_| Order::Remove, "b", &[]), (String::new(), false));
-    let host = [("external", "192.0.2.4"), ("inside", "10.0.0.6")];
-    assert_eq!(denials(Order::Add, "c", &host), ("deny out any to 192.0.2.4".to_owned(), true));
-}
-
-#[test]
-fn an_import_with_a_file_of_rules_denies_the_hairpins_of_a_new_forward_too() {
-    for (file, denies) in [("imported.rules", true), ("own.rules", false)] {
-        let old = format!("{TABLES}rules_file = '{file}'\n");
-        let add = attempt(&old, Forwards, Order::Add, "a | external=80 | inside=10.0.0.5");
-        let document = add.unwrap();
-        assert_eq!(document.contains("deny out tcp to 192.0.2.2 port 80"), denies, "{document}");
-    }
-}
-
-#[test]
 fn a_forward_with_swapped_ends_is_refused() {
     let zone = "[[chain.zone]]\nname = 'inside'\nnetworks = ['10.0.0.0/24']\n";
     for document in [format!("{TABLES}{zone}"), format!("{DOTTED}inside = ['10.0.0.0/8']\n")] {
@@ -235,17 +192,17 @@ fn a_forward_with_swapped_ends_is_refused() {
 }
 
 #[test]
-fn the_advice_on_hairpins_names_both_passes_and_removing_their_denial_warns() {
-    let document = &mut TABLES.to_owned();
-    edit(document, Rules, Order::Add, "no-hairpin | rule=deny out any to 192.0.2.2");
-    let warnings = |kind, name: &str, order| {
-        let change = ItemChange { kind, name: name.to_owned(), order };
-        change.warnings(document, &change.apply_to(document).unwrap()).concat()
+fn a_new_item_warns_if_zones_do_not_judge_its_hairpins() {
+    let zones = "[[chain.zone]]\nname = 'inside'\n[[chain.zone]]\nname = 'dmz'\n";
+    let judging = format!("judges_hairpins = true\n{zones}");
+    let warned = |(kind, key): (ItemKind, &str), keys: &str| {
+        let old = format!("{TABLES}{keys}");
+        let server = if kind == Forwards { "inside" } else { "backends" };
+        let order = Order::Add(kind.read([(key, "192.0.2.80:80"), (server, "10.0.0.5:80")]));
+        let change = ItemChange { kind, name: "web".to_owned(), order };
+        change.warnings(&old, &change.apply_to(&old).unwrap()).concat().contains("between zones")
     };
-    let keys = Forwards.read([("external", "8080"), ("inside", "10.0.0.6:80")]);
-    let advice = "`allow out tcp from NETWORK to 192.0.2.2 port 8080` and \
-                  `allow in tcp from 192.0.2.2 to 10.0.0.6 port 80`";
-    assert!(warnings(Forwards, "a", Order::Add(keys)).contains(advice));
-    assert!(warnings(Rules, "no-hairpin", Order::Remove).contains("each inside zone"));
-    assert_eq!(warnings(Rules, "no-hairpin-2", Order::Remove), "");
+    let cases = ["", zones, &judging];
+    assert_eq!(cases.map(|it| warned((Forwards, "external"), it)), [false, true, false]);
+    assert_eq!(cases.map(|it| warned((Services, "address"), it)), [false, true, true]);
 }

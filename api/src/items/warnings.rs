@@ -1,17 +1,14 @@
 //! Warns of rules that decide on an item's flows, and do not follow its change. Pure.
 
 use super::catalogue::{Catalogue, Item};
-use super::edit::{ItemChange, Order};
-use super::hairpins::{Denial, IMPORTED, is_imported};
-use super::kinds::{ItemKind, plain};
+use super::edit::ItemChange;
+use super::kinds::ItemKind;
 use super::rules::Target;
 
 impl ItemChange {
     pub(super) fn warnings(&self, old: &str, new: &str) -> Vec<String> {
         let (kind, name) = match self.kind {
-            ItemKind::Rules => {
-                return of_rules_file(old).into_iter().chain(self.of_denial(old, new)).collect();
-            }
+            ItemKind::Rules => return Vec::from_iter(of_rules_file(old)),
             ItemKind::Backends => {
                 (ItemKind::Services, self.name.split_once('@').unwrap_or_default().1)
             }
@@ -32,17 +29,6 @@ impl ItemChange {
         let edit = Edit { kind, old, new };
         edit.of_hairpins(&before).into_iter().chain(edit.of_other_rules()).collect()
     }
-
-    fn of_denial(&self, old: &str, new: &str) -> Option<String> {
-        let is_weakened = !matches!(self.order, Order::Add(_)) && old != new;
-        (is_weakened && self.name.starts_with(IMPORTED)).then(|| {
-            format!(
-                "without the rule {} as it was, hosts of each inside zone may reach the servers of \
-                 forwards at their external addresses, whatever the rules between zones say",
-                self.name
-            )
-        })
-    }
 }
 
 fn of_rules_file(document: &str) -> Option<String> {
@@ -59,31 +45,26 @@ struct Edit {
 }
 
 impl Edit {
-    fn of_hairpins(&self, before: &Catalogue) -> Vec<String> {
-        let Some(new) = &self.new else { return Vec::new() };
-        if self.kind == ItemKind::Services {
-            let advice = "check which inside hosts may call it";
-            let warning =
-                format!("the imported rules do not name the service {}: {advice}", new.name);
-            return Vec::from_iter((self.old.is_none() && is_imported(before)).then_some(warning));
-        }
-        let denial = Denial::after(before, self.old.as_ref().map(|it| &it.keys), &new.keys);
-        let Some((denial, target)) = denial.zip(Target::of(self.kind, &new.keys)) else {
-            return Vec::new();
+    fn of_hairpins(&self, before: &Catalogue) -> Option<String> {
+        let new = self.new.as_ref().filter(|_| before.has_inside_zones())?;
+        let target = |it: &Item| Target::of(self.kind, &it.keys);
+        let remedy = match self.kind {
+            // The balancer chooses a backend only in the second pass of a hairpin.
+            ItemKind::Services if self.old.is_none() => "limit them by `out` rules to that address",
+            ItemKind::Forwards
+                if before.chain["firewall"]["judges_hairpins"] != true
+                    && self.old.as_ref().and_then(target) != target(new) =>
+            {
+                "set `judges_hairpins = true` in [chain.firewall]"
+            }
+            _ => return None,
         };
-        let own = before.chain["nat"]["addresses"].as_array().into_iter().flatten().map(plain);
-        vec![
-            format!(
-                "the rule {} denies new calls from inside, because the rules between zones never \
-                 see them; admit a network by two rules at position 1: `allow out {}` and `{}`",
-                denial.name,
-                denial.flows.replacen(" to ", " from NETWORK to ", 1),
-                target.rule(&Vec::from_iter(own).join(","))
-            ),
-            "open flows of inside hosts to this external endpoint now reach the new server, in \
-             whichever zone; with --and-open-flows they end"
-                .to_owned(),
-        ]
+        Some(format!(
+            "the rules between zones do not judge inside hosts that call the {} {} at its external \
+             address: {remedy}",
+            self.kind.noun(),
+            new.name
+        ))
     }
 
     fn of_other_rules(&self) -> Option<String> {

@@ -1,7 +1,7 @@
 //! Denies the calls of forwards by inside hosts, unless the original passes them.
 //!
-//! A node sees such a flow go to the outside and come from there. So the original's rules between
-//! the two inside zones would never meet it.
+//! `judges_hairpins` denies those that the rules between zones deny. The original may deny more,
+//! because its forwards may take only packets from outside.
 
 use super::Planner;
 use super::decisions::{Decision, taken};
@@ -14,7 +14,7 @@ use crate::ImportError;
 use std::rc::Rc;
 
 const TWO_PASSES: &str = "inside hosts reach this forward only if rules let them out to its port, \
-    and let the NAT's address in";
+    let the NAT's address in, and allow a direct call from their zone";
 
 fn from_inside(flows: Region) -> Region {
     flows.with(Field::FromZone, Ranges::of([OUTSIDE]).not())
@@ -27,11 +27,10 @@ impl Planner<'_> {
     ) -> Result<Vec<Decision>, ImportError> {
         let forwards = self.policy.forwards.clone();
         let budget = self.combiner.budget;
-        let called = self.called_addresses();
+        let called = Ranges::of(forwards.iter().map(|it| it.external));
         let mut denied =
             vec![from_inside(Region::of_family(&Ranges::ipv4())).with(Field::Destination, called)];
         let mut filters = Vec::new();
-        let mut passes_any = false;
         for forward in &forwards {
             let calls = taken(dnat, forward.action, &[from_inside(forward.before())], budget)?;
             if filters.is_empty() && !calls.is_empty() {
@@ -40,7 +39,6 @@ impl Planner<'_> {
             let passed = self.passed(forward, &calls, &filters)?;
             if passed.iter().any(|it| self.combiner.site.forwards(it)) {
                 self.flattener.report.differs(&forward.origin.place, TWO_PASSES);
-                passes_any = true;
             }
             denied = budget.difference(denied, &passed)?;
         }
@@ -50,26 +48,8 @@ impl Planner<'_> {
             ..Origin::default()
         });
         let denied = denied.into_iter().map(|it| it.with(Field::ToZone, Ranges::of([OUTSIDE])));
-        // The second pass has an own source. Its denial also holds for forwards of later addresses.
-        let second = (!passes_any && !forwards.is_empty()).then(|| {
-            let pools: Ranges = self.policy.nat.pools.iter().map(|it| it.addresses).collect();
-            let own = forwards.iter().map(|it| it.external).chain(self.combiner.site.external());
-            Region::of(Field::FromZone, &Ranges::of([OUTSIDE]))
-                .with(Field::Source, pools.or(&Ranges::of(own)))
-        });
-        let denied = denied.chain(second).filter(|it| self.combiner.site.forwards(it));
+        let denied = denied.filter(|it| self.combiner.site.forwards(it));
         Ok(denied.map(|it| Decision::new(it, Action::Drop, &origin)).collect())
-    }
-
-    /// Returns the addresses of the forwards. Without any, a rule for the NAT's address still tells
-    /// `forward add` that the first forward must not join two inside zones.
-    fn called_addresses(&self) -> Ranges {
-        let site = self.combiner.site;
-        let has_inside_zones = site.zones.len() > 2 && !self.policy.nat.pools.is_empty();
-        match &self.policy.forwards[..] {
-            [] if has_inside_zones => Ranges::of(site.external()),
-            forwards => Ranges::of(forwards.iter().map(|it| it.external)),
-        }
     }
 
     /// Returns the original's decisions on each kind of packet of translated flows from inside.

@@ -128,18 +128,23 @@ impl Writer<'_> {
             }
             can_match
         });
+        let mut table = "\n[chain.firewall]\n".to_owned();
+        // Also without a forward, because the operator may add one.
+        if policy.has_nat() && self.site.zones.len() > 2 {
+            table += "judges_hairpins = true\n";
+        }
         if self.rules.len() > LISTED_MAX {
             let lines =
                 self.rules.iter().map(|it| format!("{}{}\n", comments("", &it.comments), it.text));
             self.import.files.insert("imported.rules".to_owned(), lines.collect());
-            return "\n[chain.firewall]\nrules_file = \"imported.rules\"\n".to_owned();
+            return table + "rules_file = \"imported.rules\"\n";
         }
         self.give_rules_to_forwards(policy);
         let lines = self
             .rules
             .iter()
             .map(|it| format!("{}  {},\n", comments("  ", &it.comments), quoted(&it.text)));
-        format!("\n[chain.firewall]\nrules = [\n{}]\n", String::from_iter(lines))
+        format!("{table}rules = [\n{}]\n", String::from_iter(lines))
     }
 
     /// Makes the only rule for a forward's endpoint a part of it, which then follows its changes.

@@ -209,6 +209,7 @@ impl Chain {
         self.check_nats()?;
         self.check_services(config)?;
         self.topology.zones = self.firewall_rules().and_then(RuleSet::zones).cloned();
+        parts::let_rules_judge_hairpins(&mut self.functions, config);
         self.pcp = self.pcp_server(&config.pcp);
         self.sources = self.source_check(&config.inside)?;
         self.program = Program::build(config, &self)?.map(Arc::new);

@@ -94,6 +94,21 @@ pub(super) fn firewall(section: Option<&FirewallConfig>, rules: RuleSet) -> Fire
         .with_window_checks(section.tcp_window.is_some())
 }
 
+/// Gives the firewall the forwards of the NAT behind it, if it needs them.
+pub(super) fn let_rules_judge_hairpins(functions: &mut [Function], config: &ChainConfig) {
+    if !config.judges_hairpins() {
+        return;
+    }
+    let forwards = functions.iter().find_map(|function| match function {
+        Function::Nat44(nat) if !nat.static_map().is_empty() => Some(nat.static_map().clone()),
+        _ => None,
+    });
+    // A chain with zones begins with its firewall.
+    if let (Some(forwards), [Function::Firewall(firewall), ..]) = (forwards, functions) {
+        firewall.judge_hairpins(forwards);
+    }
+}
+
 pub(super) fn nat_with_pools(
     section: &NatConfig,
     config: &ChainConfig,

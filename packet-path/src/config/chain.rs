@@ -382,6 +382,9 @@ pub struct FirewallConfig {
     /// Whether owners write an EVE event for each flow that ends.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub log_flows: bool,
+    /// Whether a hairpin to a forward in another zone passes only if a direct call would.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub judges_hairpins: bool,
     /// The version of the rules. Increase it with every change of them.
     #[serde(default)]
     pub rule_epoch: u64,

@@ -36,6 +36,7 @@ pub fn effects(old: &ChainConfig, new: &ChainConfig) -> Result<Vec<String>, Fixe
     functions(old, new, &mut lines);
     lines.extend(old.extensions.effects(&new.extensions));
     firewall(old.firewall.as_ref(), new.firewall.as_ref(), &mut lines);
+    first_domains(old, new, &mut lines);
     sets(old, new, &mut lines);
     lines.extend(guards::effects(old.firewall.as_ref(), new.firewall.as_ref()));
     prefixes("inside", &old.inside, &new.inside, &mut lines);
@@ -222,6 +223,13 @@ fn count_changes<T: Ord>(old: impl Iterator<Item = T>, new: impl Iterator<Item =
     }
 }
 
+fn first_domains(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
+    if new.may_read_domains() && !old.may_read_domains() {
+        let remedy = "also with --and-open-flows; `nearstate end` ends them";
+        lines.push(format!("WARNING: nodes read no domain of flows that are open now, {remedy}"));
+    }
+}
+
 /// The flows that other rules and sets apply to.
 const NEW_FLOWS: &str = "new flows, and open flows go on unless you also end the denied ones";
 
@@ -276,6 +284,11 @@ fn firewall(old: Option<&FirewallConfig>, new: Option<&FirewallConfig>, lines: &
     }
     if old.is_some_and(|it| it.log_flows) != new.is_some_and(|it| it.log_flows) {
         lines.push("firewall: `log_flows` also applies to open flows".to_owned());
+    }
+    match [old, new].map(|it| it.is_some_and(|it| it.judges_hairpins)) {
+        [false, true] => lines.push("firewall: zones also judge open hairpins".to_owned()),
+        [true, false] => lines.push("WARNING: no rule between zones meets hairpins".to_owned()),
+        _ => {}
     }
     match [old, new].map(|it| it.is_some_and(|it| it.learn_domains)) {
         [false, true] => lines.push("WARNING: with `learn_domains` all domains pass".to_owned()),
@@ -544,6 +557,13 @@ mod tests {
     }
 
     #[test]
+    fn the_first_rule_with_a_domain_warns_of_open_flows() {
+        let with = |name: &str| chain(&OLD.replace("port 25", &format!("port 25 domain {name}")));
+        let warns = |old| effects(&old, &with("a.test")).unwrap().concat().contains("no domain");
+        assert_eq!([chain(OLD), with("b.test")].map(warns), [true, false]);
+    }
+
+    #[test]
     fn each_change_is_explained_in_a_line() {
         assert_eq!(change("", ""), Ok(vec![]));
         for (from, to, part) in [
@@ -558,6 +578,7 @@ mod tests {
             ("[chain.nat]", "[chain.pcp]\nenabled = false\n[chain.nat]", "pcp"),
             ("198.19.0.0/24\"", "198.19.0.0/24\", \"198.19.7.1\"", "addresses: 1 new"),
             ("198.19.0.0/24", "198.19.0.0/25", "addresses: 128 closing"),
+            ("[chain.firewall]", "[chain.firewall]\njudges_hairpins = true", "hairpins"),
             ("[chain.firewall]", FORWARD, "static mappings: 1 new"),
             ("[chain.nat]", "[chain.nat]\nport_blocks_per_subscriber = 3", "port blocks"),
         ] {

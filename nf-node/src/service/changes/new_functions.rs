@@ -57,6 +57,7 @@ pub(crate) fn needs_level_3(config: &ChainConfig, chain: &Chain) -> Option<&'sta
         ),
         ("`name` of a forward, service or backend", config.has_item_names()),
         ("`log_flows`", config.logs_flows()),
+        ("`judges_hairpins`", config.judges_hairpins()),
         ("a set of domains", config.sets.iter().any(|set| set.domains)),
         ("[chain.dns]", config.dns.is_some()),
         ("a named pool", config.nat.iter().any(|nat| !nat.pools.is_empty())),

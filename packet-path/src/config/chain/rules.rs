@@ -25,6 +25,12 @@ impl ChainConfig {
         self.firewall.as_ref().is_some_and(|it| it.log_flows)
     }
 
+    /// Whether the rules between zones judge hairpins.
+    #[doc(hidden)]
+    pub fn judges_hairpins(&self) -> bool {
+        self.firewall.as_ref().is_some_and(|it| it.judges_hairpins)
+    }
+
     /// Builds the firewall's rules: those of `rules`, and then those of `rules_file`.
     ///
     /// # Errors

@@ -207,6 +207,7 @@ pub const CHAIN_TABLES: &[Table] = &[
             "count_rules",
             "learn_domains",
             "log_flows",
+            "judges_hairpins",
             "rule_epoch",
             "adopts_open_flows",
             "check_handshake",

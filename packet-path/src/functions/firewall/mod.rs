@@ -24,6 +24,7 @@
 pub(crate) mod domains;
 mod entry;
 pub(crate) mod guards;
+mod hairpins;
 mod icmp_answers;
 pub(crate) mod rule_outcomes;
 pub mod tcp_state;
@@ -47,9 +48,10 @@ use crate::packet::headers::udp;
 use crate::packet::parsed::{IpVersion, Transport};
 use crate::verdict::{DropReason, Verdict};
 use entry::{Reset, is_from_high};
-use nearstate_placement::{FlowTuple, Side};
+use nearstate_placement::{FlowTuple, Side, StaticMap};
 use nearstate_store::mutant::{self, Mutant};
 use nearstate_store::{Condition, Entry, Fill, Key, Time, Value, Write};
+use std::sync::Arc;
 
 /// Protocol number of Encapsulating Security Payload.
 const ESP: u8 = 50;
@@ -70,6 +72,8 @@ pub struct Firewall {
     adopts: bool,
     /// Whether window checks keep the windows in the entries up to date.
     has_window_checks: bool,
+    /// The NAT's forwards, if the rules judge the hairpins to them.
+    forwards: Option<Arc<StaticMap>>,
 }
 
 impl Firewall {
@@ -88,6 +92,7 @@ impl Firewall {
             timeouts: Timeouts::default(),
             adopts: false,
             has_window_checks: false,
+            forwards: None,
         }
     }
 
@@ -113,6 +118,11 @@ impl Firewall {
     /// Returns this firewall for a chain with or without window checks.
     pub(crate) fn with_window_checks(self, has_window_checks: bool) -> Self {
         Self { has_window_checks, ..self }
+    }
+
+    /// Lets the rules between zones judge the hairpins to these forwards.
+    pub(crate) fn judge_hairpins(&mut self, forwards: StaticMap) {
+        self.forwards = Some(Arc::new(forwards));
     }
 
     /// Whether this packet may belong to a flow that began before the firewall was added.
@@ -196,11 +206,15 @@ impl Firewall {
     fn refusal(&self, packet: &Packet<'_>, decisions: &mut Decisions) -> Option<DropReason> {
         let found = self.rules.first_match(packet.side, packet.tuple());
         decisions.rule = found.map(|found| found.number);
-        judge(&self.rules, found, packet.side, packet.tuple(), || {
+        let refusal = judge(&self.rules, found, packet.side, packet.tuple(), || {
             packet.is_invited
                 || packet.parsed.version == IpVersion::V6 && is_ipsec(packet.tuple())
                 || self.adopts(packet)
                 || mutant::is(Mutant::AdoptsStrangers)
+        });
+        refusal.or_else(|| {
+            let forwards = self.forwards.as_ref()?;
+            hairpins::refusal(&self.rules, forwards, packet.side, packet.tuple(), decisions)
         })
     }
 
@@ -376,6 +390,15 @@ impl NetworkFunction for Firewall {
             debug_assert!(false, "not a flow: {:?}", entry.value);
             return Verdict::Drop(DropReason::NoState);
         };
+        if let Some(forwards) = &self.forwards {
+            let tuple = *packet.tuple();
+            let opening = if flow.is_from_initiator(packet) { tuple } else { tuple.reversed() };
+            if let Some(reason) =
+                hairpins::refusal(&self.rules, forwards, flow.opened_from, &opening, decisions)
+            {
+                return Verdict::Drop(reason);
+            }
+        }
         packet.keeps_source = flow.by_own_address && packet.side == Side::Inside;
         packet.is_of_newer_settings = flow.rule_epoch > self.rule_epoch;
         match packet.parsed.transport {

@@ -76,7 +76,8 @@ pub(super) fn chain(variant: &Variant) -> String {
     let tables: String = FEATURES.iter().map(|feature| (feature.tables)(variant)).collect();
     format!(
         "[chain]\nfunctions = {functions:?}\ndetours = true\n\
-         [chain.firewall]\nlog_flows = true\nrules = {rules:#?}\n{tables}"
+         [chain.firewall]\nlog_flows = true\njudges_hairpins = true\n\
+         rules = {rules:#?}\n{tables}"
     )
 }
 

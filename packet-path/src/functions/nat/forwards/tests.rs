@@ -130,6 +130,75 @@ fn only_the_outside_loses_its_direct_way_to_a_forwarded_endpoint() {
     }
 }
 
+/// Returns settings in which the LAN may call the DMZ. Each forward is a whole address.
+fn with_dmz(forwards: &[[&str; 2]], keys: &str) -> String {
+    let forward = |[external, inside]: &[&str; 2]| {
+        format!("{{ external = '{external}', inside = '{inside}' }},")
+    };
+    format!(
+        "[chain]\nfunctions = ['firewall', 'nat']\nnat.addresses = ['198.19.0.1']\n\
+         zone = [{{ name = 'inside', networks = ['10.0.0.0/24'] }}, \
+         {{ name = 'dmz', networks = ['10.1.0.0/24'] }}, \
+         {{ name = 'guests', networks = ['10.2.0.0/24'] }}]\nnat.static = [{}]\n\
+         firewall.rules = ['allow from zone inside to zone dmz any', \
+         'deny from zone dmz to zone inside any', 'allow in any']\n{keys}",
+        String::from_iter(forwards.iter().map(forward))
+    )
+}
+
+const JUDGES: &str = "firewall.judges_hairpins = true\n";
+
+#[test]
+fn the_rules_between_zones_judge_a_hairpin_like_a_direct_call() {
+    let forwards = [["203.0.113.1", "10.0.0.5"], ["203.0.113.2", "10.1.0.5"]];
+    let calls = [
+        ("10.0.0.7", "203.0.113.2", Ok(())),
+        ("10.1.0.7", "203.0.113.1", Err("rule-denied")),
+        ("10.2.0.7", "203.0.113.2", Err("no-state")),
+        ("10.1.0.7", "203.0.113.2", Ok(())),
+        ("192.0.2.1", "203.0.113.1", Ok(())),
+        // The answers go to a forward too, and are no call.
+        ("10.0.0.5", "203.0.113.2", Ok(())),
+        ("10.1.0.5", "203.0.113.1", Err("rule-denied")),
+    ];
+    let mapping = "nat.mapping = 'address-and-port-dependent'\nfirewall.check_handshake = false\n";
+    for keys in [String::new(), JUDGES.to_owned(), format!("{JUDGES}{mapping}")] {
+        let mut hosts = Hosts::new(&with_dmz(&forwards, &keys));
+        for (port, (from, to, end)) in (4000..).zip(calls) {
+            for protocol in [TCP, UDP] {
+                let way = Traffic::new(protocol, &format!("{from}:{port}"), &format!("{to}:80"));
+                let expected = if keys.is_empty() { Ok(()) } else { end };
+                assert_eq!(hosts.open(way).map(drop), expected, "{way:?} {keys}");
+            }
+        }
+    }
+}
+
+#[test]
+fn an_open_hairpin_does_not_follow_a_forward_into_a_denied_zone() {
+    let settings =
+        |client, server| with_dmz(&[["203.0.113.1", client], ["203.0.113.2", server]], JUDGES);
+    for client in ["10.1.0.7:4000", "10.1.0.6:4000"] {
+        let mut hosts = Hosts::new(&settings("10.1.0.6", "10.1.0.5"));
+        let way = Traffic::new(UDP, client, "203.0.113.2:80");
+        let seen = hosts.open(way).unwrap();
+        hosts.cluster.apply(&settings("10.1.0.6", "10.0.0.5")).unwrap();
+        hosts.cluster.kill(1);
+        assert_eq!(hosts.send(way, 0), Err("rule-denied"));
+        assert_eq!(hosts.send_fragments(way), Err("rule-denied"));
+        let mut answer = seen.reversed();
+        answer.tuple.source = end("10.0.0.5:80");
+        assert_eq!(hosts.send(answer, 0), Err("rule-denied"));
+        hosts.cluster.apply(&settings("10.1.0.6", "10.1.0.5")).unwrap();
+        assert_eq!(hosts.send(way, 0), Ok(seen));
+    }
+    // The server's answers do not follow the client's forward either.
+    let mut hosts = Hosts::new(&settings("10.1.0.6", "10.1.0.5"));
+    let seen = hosts.open(Traffic::new(UDP, "10.1.0.6:4000", "203.0.113.2:80")).unwrap();
+    hosts.cluster.apply(&settings("10.0.0.6", "10.1.0.5")).unwrap();
+    assert_eq!(hosts.send(seen.reversed(), 0), Err("rule-denied"));
+}
+
 #[test]
 fn a_forward_that_waits_for_its_port_gets_no_direct_call_either() {
     let text = settings("firewall nat", &FORWARDS[..1]) + "nat.refuses_direct_calls = true";

@@ -1,0 +1,50 @@
+//! Judges a hairpin to a forward by the rules between the zones of its two hosts.
+//!
+//! The two passes of a hairpin go to the zone `outside` and come from there, so no rule between
+//! other zones meets them. The entries do not name the server, and a forward may move to another
+//! one. So the rules judge each packet, in both directions.
+
+use crate::nf::decisions::Decisions;
+use crate::nf::rules::{Action, RuleSet};
+use crate::verdict::DropReason;
+use nearstate_placement::{FlowTuple, Side, StaticMap};
+
+/// Returns why the flow that has opened as `opening` must not pass. Notes a denying rule.
+#[inline(never)]
+pub(super) fn refusal(
+    rules: &RuleSet,
+    forwards: &StaticMap,
+    opened_from: Side,
+    opening: &FlowTuple,
+    decisions: &mut Decisions,
+) -> Option<DropReason> {
+    let direct = direct_call(forwards, opened_from, opening)?;
+    let zones = rules.zones()?;
+    let [from, to] = [direct.source.address, direct.destination.address];
+    if zones.of(&from) == zones.of(&to) {
+        return None;
+    }
+    let side = zones.lateral_side(&from, &to).unwrap_or(zones.get(zones.of(&from)).side);
+    // Nothing reads the domain of the direct call, so a rule with domains cannot allow it.
+    let found = rules.first_match(side, &direct).filter(|it| {
+        it.action == Action::Deny || rules.all()[it.number.position()].domains.is_none()
+    });
+    let reason = super::judge(rules, found, side, &direct, || false)?;
+    decisions.rule = found.map(|it| it.number);
+    Some(reason)
+}
+
+/// Returns a hairpin as a flow between its two hosts, if the forwards name both.
+fn direct_call(forwards: &StaticMap, opened_from: Side, opening: &FlowTuple) -> Option<FlowTuple> {
+    let FlowTuple { protocol, source, destination } = *opening;
+    match opened_from {
+        Side::Inside => {
+            Some(FlowTuple { destination: forwards.inside_of(protocol, &destination)?, ..*opening })
+        }
+        // The client has a forward too. If that moves, the server's answers open such a flow.
+        Side::Outside => {
+            let source = forwards.inside_of(protocol, &source)?;
+            forwards.external_of(protocol, &destination).map(|_| FlowTuple { source, ..*opening })
+        }
+    }
+}
