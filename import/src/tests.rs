@@ -311,5 +311,6 @@ fn no_answer_of_redis_stands_in_for_another_one() {
     assert_eq!(expected(&[set, quit]).unwrap(), r"+OK\r\n+OK");
     assert_eq!(expected(&[(r"AUTH\ a", "+OK"), ("PING", "+PONG")]).unwrap(), r"+OK\r\n+PONG");
     assert_eq!(expected(&[("PING", "+PONG"), role, quit]).unwrap(), "role:master");
+    assert_eq!(expected(&[set, (r"GET\ k\r\nQUIT", "+OK")]), None);
     assert_eq!([expected(&[set, role]), expected(&[role, set])], [None, None]);
 }

@@ -34,6 +34,8 @@ struct Request {
     answered_bytes: usize,
     /// Whether an acknowledgement tells more than that a login, ping or logout has worked.
     needs_acknowledgement: bool,
+    /// Whether other bytes may lie between two expected answers.
+    has_other_answers: bool,
 }
 
 impl<'a> Probe<'a> {
@@ -182,13 +184,14 @@ impl Request {
     fn expect(&mut self, text: Vec<u8>) -> Option<&'static str> {
         let command = self.send[self.answered_bytes..].to_ascii_uppercase();
         self.answered_bytes = self.send.len();
-        let is_harmless = command
-            .split_inclusive(|it| *it == b'\n')
-            .all(|line| [b"AUTH", b"PING", b"QUIT"].iter().any(|it| line.starts_with(*it)));
+        let is_harmless = command.split_inclusive(|it| *it == b'\n').all(|line| {
+            ["AUTH", "PING", "QUIT", "SELECT"].iter().any(|it| line.starts_with(it.as_bytes()))
+        });
         self.needs_acknowledgement |= is_acknowledgement(&text) && !is_harmless;
+        self.has_other_answers |= command.split_inclusive(|it| *it == b'\n').count() != 1;
         self.expected.push(text);
         match self.expected.iter().filter(|it| !is_acknowledgement(it)).count() {
-            0 => Some(""),
+            0 if !self.has_other_answers => Some(""),
             _ if self.expected.len() == 1 => Some(""),
             1 if !self.needs_acknowledgement => Some(
                 "the probe does not check +OK and +PONG, so a server passes that gives the other \

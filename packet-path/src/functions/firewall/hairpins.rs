@@ -4,10 +4,22 @@
 //! other zones meets them. The entries do not name the server, and a forward may move to another
 //! one. So the rules judge each packet, in both directions.
 
+use crate::nf::Packet;
 use crate::nf::decisions::Decisions;
 use crate::nf::rules::{Action, RuleSet};
+use crate::packet::headers::tcp::flags::RST;
+use crate::packet::parsed::Transport;
 use crate::verdict::DropReason;
 use nearstate_placement::{FlowTuple, Side, StaticMap};
+
+/// Whether a packet is a reset or an error. It opens no flow at a new server, and `nearstate end`
+/// needs it to find and end a denied hairpin.
+pub(super) fn is_exempt(packet: &Packet<'_>) -> bool {
+    match packet.parsed.transport {
+        Transport::Tcp { flags } => flags & RST != 0,
+        transport => matches!(transport, Transport::IcmpError { .. }),
+    }
+}
 
 /// Returns why the flow that has opened as `opening` must not pass. Notes a denying rule.
 #[inline(never)]

@@ -390,7 +390,9 @@ impl NetworkFunction for Firewall {
             debug_assert!(false, "not a flow: {:?}", entry.value);
             return Verdict::Drop(DropReason::NoState);
         };
-        if let Some(forwards) = &self.forwards {
+        if let Some(forwards) = &self.forwards
+            && !hairpins::is_exempt(packet)
+        {
             let tuple = *packet.tuple();
             let opening = if flow.is_from_initiator(packet) { tuple } else { tuple.reversed() };
             if let Some(reason) =

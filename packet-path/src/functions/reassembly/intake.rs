@@ -130,7 +130,9 @@ impl<R: StreamReader> Intake<'_, R> {
         let direction = opposite(flow.summary.direction_of(&segment.tuple));
         let half = &mut flow.record.halves[direction as usize];
         if segment.has(ACK) && !segment.has(RST) && !half.is_ambiguous && !half.is_ignored {
-            self.acknowledge(half, segment.header.tcp_ack);
+            // Then the receiver has no byte that the backup lacked.
+            let is_believed = self.acknowledge(half, segment.header.tcp_ack);
+            flow.summary.is_restored[direction as usize] &= !is_believed;
         }
     }
 
@@ -243,12 +245,15 @@ impl<R: StreamReader> Intake<'_, R> {
     }
 
     /// A function in the path has seen all that a receiver has, so it believes no more than that.
-    fn acknowledge(&self, half: &mut Half, number: u32) {
-        let Some(Ok(offset)) = half.offset_of(number).map(u64::try_from) else { return };
+    /// Returns whether it believes this number.
+    fn acknowledge(&self, half: &mut Half, number: u32) -> bool {
+        let Some(Ok(offset)) = half.offset_of(number).map(u64::try_from) else { return false };
         let seen = half.ordered + u64::from(half.end == Some(half.ordered));
-        if offset <= seen || half.is_midstream || self.reader.is_passive() {
+        let is_believed = offset <= seen || half.is_midstream || self.reader.is_passive();
+        if is_believed {
             half.acked = half.acked.max(offset);
         }
+        is_believed
     }
 
     fn take_data(
@@ -332,7 +337,6 @@ impl<R: StreamReader> Intake<'_, R> {
         arrival.fresh = fresh.unwrap_or(half.ordered..half.ordered);
         arrival.ordered = ordered_from..half.ordered;
         arrival.follows_gap = resumed_at.is_some();
-        flow.summary.is_restored[data.direction as usize] &= arrival.ordered.is_empty();
         arrival.is_last = half.end == Some(half.ordered) && (!was_complete || is_last);
         let mut needed =
             arrival.fresh.start.saturating_sub(CONTEXT_BYTES)..arrival.fresh.end + CONTEXT_BYTES;

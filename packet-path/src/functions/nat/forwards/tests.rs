@@ -186,6 +186,7 @@ fn an_open_hairpin_does_not_follow_a_forward_into_a_denied_zone() {
         hosts.cluster.kill(1);
         assert_eq!(hosts.send(way, 0), Err("rule-denied"));
         assert_eq!(hosts.send_fragments(way), Err("rule-denied"));
+        assert_eq!(hosts.send_error(way), Err("icmp-unrelated"));
         let mut answer = seen.reversed();
         answer.tuple.source = end("10.0.0.5:80");
         assert_eq!(hosts.send(answer, 0), Err("rule-denied"));

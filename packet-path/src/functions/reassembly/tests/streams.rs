@@ -241,8 +241,10 @@ fn after_a_restore_no_data_passes_behind_bytes_that_the_backup_lacks() {
     talk.kill_all();
     assert_eq!(talk.data(CLIENT, 0, "1234"), PASSES);
     assert_eq!(talk.data(CLIENT, 8, "9"), "stream-misplaced");
-    // The next byte shows that none is missing in its direction.
     assert_eq!(talk.data(CLIENT, 4, "5"), PASSES);
+    talk.acknowledge(SERVER, 8);
+    assert_eq!(talk.data(CLIENT, 8, "9"), "stream-misplaced");
+    // This server has only bytes that the store knows, so a hole is a loss again.
+    talk.acknowledge(SERVER, 5);
     assert_eq!(talk.data(CLIENT, 8, "9"), PASSES);
-    assert_eq!(talk.data(SERVER, 8, "9"), "stream-misplaced");
 }
