@@ -223,7 +223,7 @@ fn no_denial_stays_behind_when_a_forward_moves() {
 }
 
 #[test]
-fn a_gateway_with_a_dmz_and_no_forward_judges_hairpins_already() {
+fn a_gateway_with_a_dmz_judges_hairpins_and_names_the_zones_that_lose_one() {
     let link = |name: &str, address: &str| Link {
         name: name.to_owned(),
         addresses: vec![address.parse().unwrap()],
@@ -240,6 +240,13 @@ fn a_gateway_with_a_dmz_and_no_forward_judges_hairpins_already() {
     let settings =
         import(&[Source::new("old", text.as_bytes())], &options, &Files).unwrap().settings;
     assert!(settings.contains("judges_hairpins = true"), "{settings}");
+    for (rule, loses) in [("ct status dnat accept", true), ("accept", false)] {
+        let text =
+            prerouting("ip daddr 192.0.2.2 tcp dport 22 dnat to 10.0.0.5") + &forwarding(rule);
+        let found = import(&[Source::new("old", text.as_bytes())], &options, &Files).unwrap();
+        let findings = format!("{:?}", found.findings);
+        assert_eq!(findings.contains("hosts in dmz no longer reach"), loses, "{findings}");
+    }
 }
 
 #[test]

@@ -192,6 +192,16 @@ fn a_forward_with_swapped_ends_is_refused() {
 }
 
 #[test]
+fn a_new_forward_warns_of_the_imported_denial_of_hairpins() {
+    let document = &mut TABLES.to_owned();
+    edit(document, Rules, Order::Add, "no-hairpin | rule=deny out any to 192.0.2.2");
+    let order = Order::Add(Forwards.read([("external", "8080"), ("inside", "10.0.0.6:80")]));
+    let change = ItemChange { kind: Forwards, name: "a".to_owned(), order };
+    let warns = |old: &str| !change.warnings(old, &change.apply_to(old).unwrap()).is_empty();
+    assert_eq!([TABLES, document].map(warns), [false, true]);
+}
+
+#[test]
 fn a_new_item_warns_if_zones_do_not_judge_its_hairpins() {
     let zones = "[[chain.zone]]\nname = 'inside'\n[[chain.zone]]\nname = 'dmz'\n";
     let judging = format!("judges_hairpins = true\n{zones}");

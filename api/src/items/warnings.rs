@@ -27,7 +27,8 @@ impl ItemChange {
             all.into_iter().find(is_it).filter(|_| !is_removed)
         });
         let edit = Edit { kind, old, new };
-        edit.of_hairpins(&before).into_iter().chain(edit.of_other_rules()).collect()
+        let all = [edit.of_hairpins(&before), edit.of_imported(&before), edit.of_other_rules()];
+        all.into_iter().flatten().collect()
     }
 }
 
@@ -65,6 +66,13 @@ impl Edit {
             self.kind.noun(),
             new.name
         ))
+    }
+
+    /// `nearstate import` denies inside hosts all ports that had no forward for them.
+    fn of_imported(&self, before: &Catalogue) -> Option<String> {
+        let [old, new] = [&self.old, &self.new].map(|it| it.as_ref()?.keys.get("external"));
+        before.rule_named("no-hairpin").filter(|_| new.is_some() && old != new)?;
+        Some("the rules `no-hairpin` may keep inside hosts from this external port".to_owned())
     }
 
     fn of_other_rules(&self) -> Option<String> {

@@ -4,7 +4,7 @@
 //! because its forwards may take only packets from outside.
 
 use super::Planner;
-use super::decisions::{Decision, taken};
+use super::decisions::{Combiner, Decision, taken};
 use super::forwards::Forward;
 use super::program::{Action, Hook, Origin};
 use super::ranges::Ranges;
@@ -36,7 +36,10 @@ impl Planner<'_> {
             if filters.is_empty() && !calls.is_empty() {
                 filters = self.filters_of_hairpins()?;
             }
-            let passed = self.passed(forward, &calls, &filters)?;
+            let flows = self.passed(forward, &calls, &filters)?;
+            let called = |it| forward.called(it).ignoring(&[Field::ToZone]);
+            let passed = Vec::from_iter(flows.iter().map(called));
+            self.policy.hairpins.push(flows);
             if passed.iter().any(|it| self.combiner.site.forwards(it)) {
                 self.flattener.report.differs(&forward.origin.place, TWO_PASSES);
             }
@@ -63,7 +66,7 @@ impl Planner<'_> {
         filters
     }
 
-    /// Returns the calls that all filters pass.
+    /// Returns the calls that all filters pass, as their server gets them.
     fn passed(
         &self,
         forward: &Forward,
@@ -78,7 +81,31 @@ impl Planner<'_> {
         for filter in filters {
             flows = taken(filter, Action::Accept, &flows, budget)?;
         }
+        Ok(flows)
+    }
 
-        Ok(flows.iter().map(|it| forward.called(it).ignoring(&[Field::ToZone])).collect())
+    /// Names the zones that lose a call of a forward, because the rules deny the direct one.
+    pub(super) fn report_lost_hairpins(&mut self) -> Result<(), ImportError> {
+        let Combiner { site, budget } = self.combiner;
+        for (forward, flows) in self.policy.forwards.iter().zip(&self.policy.hairpins) {
+            let allowed = taken(&self.policy.rules, Action::Accept, flows, budget)?;
+            let lost = budget.difference(flows.clone(), &allowed)?;
+            let loses = |zone: &(u128, _)| {
+                let from = Ranges::of([zone.0]).without(&site.zones_of(forward.inside));
+                let own = Region::of(Field::FromZone, &from);
+                !from.is_empty()
+                    && lost.iter().filter_map(|it| it.and(&own)).any(|it| site.forwards(&it))
+            };
+            let names = Vec::from_iter((0..).zip(&site.zones).filter(loses).map(|it| &*it.1.name));
+            if !names.is_empty() {
+                let why = format!(
+                    "hosts in {} no longer reach this forward, until a rule lets them call its \
+                     server directly",
+                    names.join(", ")
+                );
+                self.flattener.report.differs(&forward.origin.place, &why);
+            }
+        }
+        Ok(())
     }
 }

@@ -44,6 +44,8 @@ struct Policy {
     rules: Vec<Decision>,
     errors: Vec<ErrorRules>,
     forwards: Vec<Forward>,
+    /// For each forward, the flows of inside hosts that the original passes to its server.
+    hairpins: Vec<Vec<Region>>,
     refuses_direct_calls: bool,
     nat: SourceNat,
 }
@@ -170,6 +172,7 @@ impl Planner<'_> {
             rules = self.combiner.restricted(rules, &guard)?;
         }
         self.policy.rules = self.combiner.pruned(rules)?;
+        self.report_lost_hairpins()?;
         self.plan_direct_calls(&dnat)
     }
 

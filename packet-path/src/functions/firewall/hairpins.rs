@@ -11,6 +11,8 @@ use crate::packet::headers::tcp::flags::RST;
 use crate::packet::parsed::Transport;
 use crate::verdict::DropReason;
 use nearstate_placement::{FlowTuple, Side, StaticMap};
+use nearstate_store::Endpoint;
+use std::collections::BTreeSet;
 
 /// Whether a packet is a reset or an error. It opens no flow at a new server, and `nearstate end`
 /// needs it to find and end a denied hairpin.
@@ -21,16 +23,23 @@ pub(super) fn is_exempt(packet: &Packet<'_>) -> bool {
     }
 }
 
+/// The inside endpoints that hosts call at external addresses.
+#[derive(Debug)]
+pub(crate) struct Servers {
+    pub(crate) forwards: StaticMap,
+    pub(crate) backends: BTreeSet<Endpoint>,
+}
+
 /// Returns why the flow that has opened as `opening` must not pass. Notes a denying rule.
 #[inline(never)]
 pub(super) fn refusal(
     rules: &RuleSet,
-    forwards: &StaticMap,
+    servers: &Servers,
     opened_from: Side,
     opening: &FlowTuple,
     decisions: &mut Decisions,
 ) -> Option<DropReason> {
-    let direct = direct_call(forwards, opened_from, opening)?;
+    let direct = servers.direct_call(opened_from, opening)?;
     let zones = rules.zones()?;
     let [from, to] = [direct.source.address, direct.destination.address];
     if zones.of(&from) == zones.of(&to) {
@@ -46,17 +55,20 @@ pub(super) fn refusal(
     Some(reason)
 }
 
-/// Returns a hairpin as a flow between its two hosts, if the forwards name both.
-fn direct_call(forwards: &StaticMap, opened_from: Side, opening: &FlowTuple) -> Option<FlowTuple> {
-    let FlowTuple { protocol, source, destination } = *opening;
-    match opened_from {
-        Side::Inside => {
-            Some(FlowTuple { destination: forwards.inside_of(protocol, &destination)?, ..*opening })
+impl Servers {
+    /// Returns a hairpin as a flow between its two hosts, if the forwards name the other one.
+    fn direct_call(&self, opened_from: Side, opening: &FlowTuple) -> Option<FlowTuple> {
+        let FlowTuple { protocol, source, destination } = *opening;
+        if opened_from == Side::Inside {
+            let destination = self.forwards.inside_of(protocol, &destination)?;
+            return Some(FlowTuple { destination, ..*opening });
         }
-        // The client has a forward too. If that moves, the server's answers open such a flow.
-        Side::Outside => {
-            let source = forwards.inside_of(protocol, &source)?;
-            forwards.external_of(protocol, &destination).map(|_| FlowTuple { source, ..*opening })
+        // The client has a forward too. If that moves, the server's answers open a flow at its new
+        // host, and that second pass tells the server only while it has a forward itself.
+        let call = FlowTuple { source: self.forwards.inside_of(protocol, &source)?, ..*opening };
+        match self.forwards.external_of(protocol, &destination) {
+            Some(_) => Some(call),
+            None => (!self.backends.contains(&destination)).then(|| call.reversed()),
         }
     }
 }

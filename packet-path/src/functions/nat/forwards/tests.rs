@@ -193,11 +193,21 @@ fn an_open_hairpin_does_not_follow_a_forward_into_a_denied_zone() {
         hosts.cluster.apply(&settings("10.1.0.6", "10.1.0.5")).unwrap();
         assert_eq!(hosts.send(way, 0), Ok(seen));
     }
-    // The server's answers do not follow the client's forward either.
-    let mut hosts = Hosts::new(&settings("10.1.0.6", "10.1.0.5"));
-    let seen = hosts.open(Traffic::new(UDP, "10.1.0.6:4000", "203.0.113.2:80")).unwrap();
-    hosts.cluster.apply(&settings("10.0.0.6", "10.1.0.5")).unwrap();
-    assert_eq!(hosts.send(seen.reversed(), 0), Err("rule-denied"));
+    // The server's answers do not follow the client's forward either, also without its own.
+    for (protocol, server) in [(UDP, "10.1.0.5"), (UDP, "10.1.0.9"), (TCP, "10.1.0.9")] {
+        let mut hosts = Hosts::new(&settings("10.1.0.6", "10.1.0.5"));
+        let seen = hosts.open(Traffic::new(protocol, "10.1.0.6:4000", "203.0.113.2:80")).unwrap();
+        hosts.cluster.apply(&settings("10.0.0.6", server)).unwrap();
+        assert_eq!(hosts.send(seen.reversed(), SYN), Err("rule-denied"));
+    }
+}
+
+#[test]
+fn a_host_with_a_forward_gets_the_answers_of_a_backend_in_a_later_zone() {
+    let text = with_dmz(&[["203.0.113.1", "10.0.0.5"]], JUDGES)
+        .replace("'nat']", "'nat', 'load-balancer']")
+        + &service("203.0.113.80:80", &["10.1.0.8:80"], "");
+    Hosts::new(&text).open(Traffic::new(TCP, "10.0.0.5:4000", "203.0.113.80:80")).unwrap();
 }
 
 #[test]
