@@ -280,6 +280,10 @@ impl MemberStatus {
             (self.counter("settings_unusable") > 0).then_some(NodeFault::UnusableSettings),
             (self.counter("host_forwards") > 0).then_some(NodeFault::Bypassed),
             is_disk_full.then_some(NodeFault::DiskFull),
+            (self.counter("nat_records_failing") > 0).then_some(NodeFault::RecordsFail),
+            (self.counter("nat_clock_differs") > 0).then_some(NodeFault::ClockDiffers),
+            (self.counter("nat_exports_failing") > 0).then_some(NodeFault::ExportFails),
+            (self.counter("alert_file_failing") > 0).then_some(NodeFault::AlertFileFails),
             (self.counter("probes_failing") > 0).then_some(NodeFault::ProbesFail),
             (down > 0).then_some(NodeFault::InterfacesDown(down)),
             (!hops.is_empty()).then_some(NodeFault::SilentNextHops(hops)),
@@ -335,6 +339,10 @@ enum NodeFault {
     UnusableSettings,
     Bypassed,
     DiskFull,
+    RecordsFail,
+    ClockDiffers,
+    ExportFails,
+    AlertFileFails,
     ProbesFail,
     InterfacesDown(u64),
     SilentNextHops(Vec<SilentNextHop>),
@@ -362,6 +370,10 @@ impl NodeFault {
             Self::UnusableSettings => "it cannot use the newest settings".to_owned(),
             Self::Bypassed => "its host forwards packets past the firewall".to_owned(),
             Self::DiskFull => "its disk is full".to_owned(),
+            Self::RecordsFail => "it cannot write its NAT records".to_owned(),
+            Self::ClockDiffers => "its clock differs, so its NAT records do not count".to_owned(),
+            Self::ExportFails => "its NAT records do not reach a collector".to_owned(),
+            Self::AlertFileFails => "it cannot write its file of alerts".to_owned(),
             Self::ProbesFail => "its health checks fail at backends that get flows".to_owned(),
             Self::InterfacesDown(1) => "one of its interfaces is down".to_owned(),
             Self::InterfacesDown(_) => "its interfaces are down".to_owned(),
@@ -394,7 +406,11 @@ impl NodeFault {
             Self::OutdatedFiles => {
                 "It takes no part, and joins as a new member once other nodes own every shard."
             }
-            Self::UnsavedSettings => "See its log.",
+            Self::UnsavedSettings
+            | Self::RecordsFail
+            | Self::ExportFails
+            | Self::AlertFileFails => "See its log.",
+            Self::ClockDiffers => "Synchronize the clocks of the hosts.",
             Self::UnusableSettings => "See its log; correct them, or run `nearstate config undo`.",
             Self::Bypassed => "Give it CAP_NET_ADMIN, or switch forwarding off as its log says.",
             Self::DiskFull => "Make room; `nearstate store stat` shows the disks.",
@@ -588,6 +604,10 @@ mod tests {
             ("verdicts_skipped:shop", Warning, "drop or pass, for shop."),
             ("feed_fails:@bad", Warning, "fail for @bad."),
             ("probes_failing", Warning, "backends that get flows"),
+            ("nat_records_failing", Warning, "cannot write its NAT records"),
+            ("nat_clock_differs", Warning, "clock differs"),
+            ("nat_exports_failing", Warning, "reach a collector"),
+            ("alert_file_failing", Warning, "file of alerts"),
             ("settings_unusable", Critical, "cannot use"),
             ("host_forwards", Critical, "past the firewall"),
             ("disk_became_full", Warning, "disk is full"),

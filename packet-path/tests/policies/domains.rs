@@ -354,3 +354,18 @@ fn an_address_returns_with_its_answer_after_overlapping_ones() {
     }
     assert!(gateway.passes(&Talk::tls(&[GOOD], 0)));
 }
+
+#[test]
+fn a_connection_that_was_unclear_while_nodes_learned_ends_with_the_learning() {
+    for (first, goes_on) in [(get(GOOD, 0), true), (get("a b", 0), false)] {
+        let mut gateway = gateway(ALLOW_LIST, "firewall.learn_domains = true");
+        let request = get(GOOD, 0);
+        let all = Talk::tcp(80, &[&first, RESPONSE, &request, RESPONSE, &request]).frames(9);
+        let (last, earlier) = all.split_last().unwrap();
+        assert!(
+            earlier.iter().all(|it| matches!(gateway.send(it.side, &it.frame), Fate::Left(..)))
+        );
+        gateway.cluster.apply(&format!("[chain]\n{}", chain(ALLOW_LIST, ""))).unwrap();
+        assert_eq!(matches!(gateway.send(last.side, &last.frame), Fate::Left(..)), goes_on);
+    }
+}

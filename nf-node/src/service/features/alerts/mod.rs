@@ -37,6 +37,7 @@ impl Feature for Alerts {
     }
 
     fn status(&self, node: &NodeState, counts: &mut StatusCounts) {
+        counts.add("alert_file_failing", node.alerts.spool.status().is_failing.into());
         let served = node.served();
         let all =
             served.all().filter_map(|it| Some((it, it.chain.chain().program()?.skipped_verdicts)));

@@ -10,8 +10,9 @@ use crate::nat_records::{NatQuestion, Progress, RecordsStatus, Tenants};
 use crate::pipe::SteeredChain;
 use crate::service::messages::envelope::names_of;
 use crate::service::scrape::{Definition, Scrape};
-use crate::service::state::feature::{Answering, Asked, Feature};
+use crate::service::state::feature::{Answering, Asked, Feature, StatusCounts};
 use crate::service::state::node_state::NodeState;
+use core::sync::atomic::Ordering::Relaxed;
 use futures::future::BoxFuture;
 use nearstate_store::server::driver::Store;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -89,6 +90,14 @@ impl Feature for NatRecords {
 
     fn answer<'a>(&'a self, node: &'a NodeState, asked: Asked<'a>) -> Answering<'a> {
         Box::pin(async move { answers::answer(self, node, asked.decode()?).await })
+    }
+
+    fn status(&self, _: &NodeState, counts: &mut StatusCounts) {
+        let Some(records) = &self.records else { return };
+        let failing = records.collectors.iter().filter(|it| it.is_failing.load(Relaxed));
+        counts.add("nat_records_failing", records.is_failing.load(Relaxed).into());
+        counts.add("nat_clock_differs", records.clock_differs.load(Relaxed).into());
+        counts.add("nat_exports_failing", failing.count() as u64);
     }
 
     fn families(&self) -> &'static [Definition] {

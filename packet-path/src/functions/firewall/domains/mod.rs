@@ -34,6 +34,7 @@ use std::sync::Arc;
 const DNS_PORT: u16 = 53;
 /// Most changes of the domain within one frame. More are unclear.
 const CLAIMS_MAX: usize = 8;
+const UNCLEAR_ID: DomainId = [2; _];
 
 const DENIED: Term =
     Term::new("domain-denied", "The rules deny the flow's domain, or a flow without one.");
@@ -145,7 +146,7 @@ impl Findings {
         let id = match claim {
             Claim::Domain(domain) => answers::id_of(domain),
             Claim::Nothing => [1; _],
-            Claim::Unclear => [2; _],
+            Claim::Unclear => UNCLEAR_ID,
         };
         if core::mem::replace(last, id) != id && self.claims.try_push((*claim, None)).is_err() {
             self.claims[CLAIMS_MAX - 1] = (Claim::Unclear, None);
@@ -239,6 +240,8 @@ impl StreamReader for Domains {
             && (packet.header.protocol, packet.direction) == (tcp::PROTOCOL, Direction::ToServer)
             && packet.header.tcp_flags & RST == 0
             && packet.payload.len() > 1;
+        let was_unclear = *last == UNCLEAR_ID;
+        let is_request = reading.stream.is_some() && packet.direction == Direction::ToServer;
         finder.read(parsers, packet, reading.stream.take(), &mut |sighting| match sighting {
             Sighting::Claim(claim) => found.add_claim(claim, last),
             Sighting::Address { domain, address, ttl_s } => {
@@ -248,6 +251,13 @@ impl StreamReader for Domains {
                 }
             }
         });
+        // `learn_domains` has let an unclear message pass, so the parser only guesses the next.
+        if was_unclear {
+            *last = UNCLEAR_ID;
+            if is_request && !self.learns {
+                found.claims = ArrayVec::from_iter([(Claim::Unclear, None)]);
+            }
+        }
         for (claim, event) in found.claims.iter_mut().filter(|it| it.1.is_none()) {
             *event = Some(self.event(claim, parsers, &reading));
         }
