@@ -55,6 +55,8 @@ pub enum Subject {
     Feeds,
     /// Rules that decide on packets are not in force.
     Policy,
+    /// Nodes do not serve tenants as their files say.
+    Tenants,
 }
 
 impl Subject {
@@ -75,6 +77,7 @@ impl Subject {
             Self::Services => "services",
             Self::Feeds => "feeds",
             Self::Policy => "policy",
+            Self::Tenants => "tenants",
             Self::Node(_) => "nodes",
         }
     }

@@ -26,6 +26,8 @@ impl ClusterStatus {
             self.backends_down(),
             self.failing_feeds(),
             self.skipped_verdicts(),
+            self.split_vlans(),
+            self.unserved_tenants(),
             self.changing_voters(),
             self.awaited_voters(),
         ];
@@ -123,6 +125,24 @@ impl ClusterStatus {
             "So the policy is not the written one. Correct or remove the rules that `nearstate \
              config diff FILE` or `tenant apply --dry-run FILE` names, \
              and set `unsupported = \"refuse\"`.",
+        ))
+    }
+
+    fn split_vlans(&self) -> Option<Finding> {
+        Some(Finding::warning(
+            Subject::Tenants,
+            format!("Several nodes are active on a VLAN of {}.", self.named_after("vlan_split:")?),
+            "Hosts there may be cut off. Check that each node's port of the switch carries that \
+             VLAN; `nearstate neighbours --tenant NAME` shows the roles.",
+        ))
+    }
+
+    fn unserved_tenants(&self) -> Option<Finding> {
+        let names = self.named_after("tenant_unserved:")?;
+        Some(Finding::warning(
+            Subject::Tenants,
+            format!("A node does not serve all of the newest file of {names}."),
+            "`nearstate tenant show NAME` has the reason.",
         ))
     }
 
@@ -604,6 +624,8 @@ mod tests {
             ("verdicts_skipped:shop", Warning, "drop or pass, for shop."),
             ("feed_fails:@bad", Warning, "fail for @bad."),
             ("probes_failing", Warning, "backends that get flows"),
+            ("vlan_split:shop", Warning, "active on a VLAN of shop."),
+            ("tenant_unserved:shop", Warning, "newest file of shop."),
             ("nat_records_failing", Warning, "cannot write its NAT records"),
             ("nat_clock_differs", Warning, "clock differs"),
             ("nat_exports_failing", Warning, "reach a collector"),

@@ -19,8 +19,8 @@ const BUSY_SHARE_MAX: f64 = 0.9;
 const REFUSALS: [(DropReason, &str); 3] = [
     (
         DropReason::TableFull,
-        "`nearstate capacity` makes the tables larger. A tenant with such drops may need a higher \
-         `quota.entries`, which its slots share equally.",
+        "If the tables are full, `nearstate capacity` makes them larger. Otherwise a tenant needs \
+         a higher `quota.entries`, which its slots share equally: see `nearstate tenant list`.",
     ),
     (DropReason::PortsExhausted, "Add external addresses to the NAT in the settings."),
     (DropReason::DiskFull, "Make room on the disks; `nearstate store stat` shows them."),

@@ -6,6 +6,7 @@ mod flapping;
 mod member_watch;
 mod metrics;
 pub(crate) mod orders;
+mod tenant_faults;
 
 use crate::pipe::Stages as _;
 use crate::service::messages::detours::encode;
@@ -53,6 +54,7 @@ impl Feature for Routing {
         let Some(routing) = node.routing() else { return };
         counts.add("attachments_misplaced", misfits(&routing.layout(), &topology).len() as u64);
         counts.add("ports_blocked", routing.layout().board.election.is_yielding().into());
+        tenant_faults::add_to(counts, &routing.layout(), &node.served().roster);
         counts.add("address_flaps", routing.is_flapping.load(Ordering::Relaxed).into());
         if let Some(bgp) = answers::bgp(routing) {
             let down = bgp.peers.iter().filter(|peer| !peer.is_established());
