@@ -15,12 +15,36 @@ use nearstate_store::host::world;
 use nearstate_store::{Key, ShardId, TableReader, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Time after which a node searches again. It may have got a shard meanwhile.
-const SEARCH_AGAIN_MS: u64 = 30_000;
+/// The pauses between two searches double from the first to the second time. A search misses the
+/// entries that change meanwhile, and the shards that have no lease or come later.
+const PAUSE_MIN_MS: u64 = 1_000;
+const PAUSE_MAX_MS: u64 = 30_000;
 
-/// When the mappings of each dead uplink end next.
+/// The next search for the mappings of an uplink, and the pause after it.
+struct Deadline {
+    at: Time,
+    pause_ms: u64,
+}
+
+impl Deadline {
+    fn after(now: Time, wait_s: u32) -> Self {
+        Self { at: now.plus_ms(u64::from(wait_s) * 1000), pause_ms: PAUSE_MIN_MS }
+    }
+
+    /// Returns whether a search is due, and then plans the next one.
+    fn take(&mut self, now: Time) -> bool {
+        let is_due = self.at <= now;
+        if is_due {
+            self.at = now.plus_ms(self.pause_ms);
+            self.pause_ms = PAUSE_MAX_MS.min(2 * self.pause_ms);
+        }
+        is_due
+    }
+}
+
+/// By dead uplink.
 #[derive(Default)]
-struct Deadlines(BTreeMap<String, Time>);
+struct Deadlines(BTreeMap<String, Deadline>);
 
 impl Deadlines {
     /// Returns the uplinks that are due. While all are down, a new connection would gain nothing.
@@ -37,12 +61,8 @@ impl Deadlines {
             all.iter().filter(|it| has_other && it.is_down() && dead.contains(&it.attachment))
         {
             let Some(after_s) = uplink.terms.end_after_s else { continue };
-            let at = self
-                .0
-                .entry(uplink.attachment.clone())
-                .or_insert(now.plus_ms(u64::from(after_s) * 1000));
-            if *at <= now {
-                *at = now.plus_ms(SEARCH_AGAIN_MS);
+            let first = Deadline::after(now, after_s);
+            if self.0.entry(uplink.attachment.clone()).or_insert(first).take(now) {
                 due.push(uplink);
             }
         }
@@ -84,10 +104,13 @@ async fn end_mappings(state: &NodeState, uplink: &Uplink) {
         let addresses = uplink.sources.clone();
         let keys =
             world::compute(async move { entries_in(&table, &addresses) }).await.unwrap_or_default();
+        let mut entries = 0;
         for some in keys.chunks(END_KEYS_MAX) {
-            super::end(state, &served, ShardId(shard), some.to_vec()).await;
+            if super::end(state, &served, ShardId(shard), some.to_vec()).await {
+                entries += some.len();
+            }
         }
-        if let entries @ 1.. = keys.len() {
+        if entries > 0 {
             let uplink = &uplink.attachment;
             tracing::warn!(%uplink, shard, entries, "ended the flows of an uplink that is down");
         }
@@ -105,5 +128,17 @@ pub(crate) async fn run(state: &NodeState) {
         for uplink in deadlines.due(boot_now(), &uplinks, &dead) {
             end_mappings(state, uplink).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_repeats_its_search_soon_and_then_ever_less_often() {
+        let mut deadline = Deadline::after(Time(0), 5);
+        let searches = (0..100).filter(|s| deadline.take(Time::from_ms(s * 1000)));
+        assert_eq!(Vec::from_iter(searches), [5, 6, 8, 12, 20, 36, 66, 96]);
     }
 }
