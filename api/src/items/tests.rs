@@ -210,8 +210,10 @@ fn a_new_item_warns_if_zones_do_not_judge_its_hairpins() {
         let server = if kind == Forwards { "inside" } else { "backends" };
         let order = Order::Add(kind.read([(key, "192.0.2.80:80"), (server, "10.0.0.5:80")]));
         let change = ItemChange { kind, name: "web".to_owned(), order };
-        change.warnings(&old, &change.apply_to(&old).unwrap()).concat().contains("between zones")
+        change.warnings(&old, &change.apply_to(&old).unwrap()).concat()
     };
+    assert!(warned((Forwards, "external"), &judging).contains("call its server directly"));
+    let warned = |item, keys| warned(item, keys).contains("between zones");
     let cases = ["", zones, &judging];
     assert_eq!(cases.map(|it| warned((Forwards, "external"), it)), [false, true, false]);
     assert_eq!(cases.map(|it| warned((Services, "address"), it)), [false, true, true]);

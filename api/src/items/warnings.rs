@@ -46,32 +46,40 @@ struct Edit {
 }
 
 impl Edit {
-    fn of_hairpins(&self, before: &Catalogue) -> Option<String> {
-        let new = self.new.as_ref().filter(|_| before.has_inside_zones())?;
+    /// Whether the item is new, or leads elsewhere.
+    fn has_new_target(&self) -> bool {
         let target = |it: &Item| Target::of(self.kind, &it.keys);
+        self.new.as_ref().is_some_and(|new| self.old.as_ref().and_then(target) != target(new))
+    }
+
+    fn of_hairpins(&self, before: &Catalogue) -> Option<String> {
+        let name = &self.new.as_ref().filter(|_| before.has_inside_zones())?.name;
         let remedy = match self.kind {
             // The balancer chooses a backend only in the second pass of a hairpin.
             ItemKind::Services if self.old.is_none() => "limit them by `out` rules to that address",
-            ItemKind::Forwards
-                if before.chain["firewall"]["judges_hairpins"] != true
-                    && self.old.as_ref().and_then(target) != target(new) =>
-            {
+            ItemKind::Forwards if self.has_new_target() => {
+                if before.chain["firewall"]["judges_hairpins"] == true {
+                    return Some(format!(
+                        "hosts of other inside zones reach the forward {name} only if a rule lets \
+                         them call its server directly"
+                    ));
+                }
                 "set `judges_hairpins = true` in [chain.firewall]"
             }
             _ => return None,
         };
         Some(format!(
-            "the rules between zones do not judge inside hosts that call the {} {} at its external \
-             address: {remedy}",
-            self.kind.noun(),
-            new.name
+            "the rules between zones do not judge inside hosts that call the {} {name} at its \
+             external address: {remedy}",
+            self.kind.noun()
         ))
     }
 
     /// `nearstate import` denies inside hosts all ports that had no forward for them.
     fn of_imported(&self, before: &Catalogue) -> Option<String> {
         let [old, new] = [&self.old, &self.new].map(|it| it.as_ref()?.keys.get("external"));
-        before.rule_named("no-hairpin").filter(|_| new.is_some() && old != new)?;
+        let has_moved = new.is_some() && (old != new || self.has_new_target());
+        before.rule_named("no-hairpin").filter(|_| has_moved)?;
         Some("the rules `no-hairpin` may keep inside hosts from this external port".to_owned())
     }
 

@@ -13,8 +13,6 @@ const WITH_SOURCE_NAT: Endpoint = Endpoint::v4([203, 0, 113, 80], 53);
 const BACKEND: Endpoint = Endpoint::v4([10, 0, 1, 1], 8080);
 /// The inside endpoint of the forward that moves. No outside host may call it directly.
 const BEHIND_FORWARD: Endpoint = Endpoint::v4([10, 0, 3, 1], 1);
-/// A host of the zone that may call no server, also not through a forward.
-const GUEST: [u8; 4] = [10, 0, 4, 1];
 /// The flags of a talk's packets. The client sends the even ones.
 const FLAGS: [u8; 6] = [SYN, SYN | ACK, ACK, ACK, ACK, ACK];
 const PAUSE_MAX_MS: u64 = 200;
@@ -78,12 +76,7 @@ impl Script for Branched {
             );
             format!(
                 "[chain]\nfunctions = ['firewall', 'nat', 'load-balancer']\n\
-                 zone = [{{ name = 'inside', networks = ['10.0.0.0/24'] }}, \
-                 {{ name = 'servers', networks = ['10.0.0.0/22'] }}, \
-                 {{ name = 'guests', networks = ['10.0.4.0/24'] }}]\n\
-                 firewall.judges_hairpins = true\n\
-                 firewall.rules = ['allow in any', 'allow from zone inside to zone servers any']\n\
-                 [chain.nat]\naddresses = ['198.19.0.0/28']\n\
+                 firewall.rules = ['allow in any']\n[chain.nat]\naddresses = ['198.19.0.0/28']\n\
                  refuses_direct_calls = true\n\
                  [[chain.nat.static]]\nprotocol = 'tcp'\nexternal = '198.19.0.2:500-503'\n\
                  inside = '{BACKEND}'\n[[chain.nat.static]]\nprotocol = 'udp'\n\
@@ -111,8 +104,6 @@ impl Script for Branched {
             (udp::PROTOCOL, remote, WITH_SOURCE_NAT, [10, 0, 9]),
             (udp::PROTOCOL, host, WITH_SOURCE_NAT, [10, 0, 9]),
             (udp::PROTOCOL, remote, BEHIND_FORWARD, [0; 3]),
-            (tcp::PROTOCOL, host, forwarded, [198, 19, 0]),
-            (tcp::PROTOCOL, Endpoint::v4(GUEST, port), forwarded, [0; 3]),
         ];
         let (protocol, source, destination, network) = kinds[talk % kinds.len()];
         let side = if source == remote { Side::Outside } else { Side::Inside };
@@ -123,10 +114,7 @@ impl Script for Branched {
 
     fn on_verdict(&mut self, hosts: &mut Hosts, verdict: &Verdict) {
         let flow = self.talks[verdict.step.talk].client.tuple;
-        let is_guest = flow.source == Endpoint::v4(GUEST, flow.source.port);
-        if flow.destination == BEHIND_FORWARD && verdict.fate == Fate::Dropped("filtered")
-            || is_guest && verdict.fate == Fate::Dropped("no-state")
-        {
+        if flow.destination == BEHIND_FORWARD && verdict.fate == Fate::Dropped("filtered") {
             return;
         }
         let Some(left) = self.checked(verdict) else {

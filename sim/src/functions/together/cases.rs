@@ -261,6 +261,11 @@ impl Cases<'_> {
             );
             self.add(Route { source, server, ..route("hairpin", HOST[0], &forward) }, &[Stream]);
             self.add(route("IPv4 in", REMOTE[0], &format!("{v4}.0.2")), &[Unsolicited]);
+            if self.draw.has_zones {
+                let hairpin = |name, from| Route { source, server, ..route(name, from, &forward) };
+                self.add(hairpin("hairpin from the DMZ", DMZ[0]), &[Stream]);
+                self.add(hairpin("hairpin of guests", GUEST), &[Unsolicited]);
+            }
             if self.draw.has("forwards") {
                 let second = route("second forward", REMOTE[0], &format!("{v4}.9.2"));
                 self.add(Route { server, ..second }, &[Stream, Signature]);

@@ -253,6 +253,9 @@ impl Draw {
         if number % 3 != 2 {
             lines.push("check_handshake = false".to_owned());
         }
+        if self.has_zones {
+            lines.push("judges_hairpins = true".to_owned());
+        }
         if self.has("half-open") {
             lines.push("half_open = { budget = 10000, timeout_s = 120 }".to_owned());
         }
