@@ -7,6 +7,8 @@ use thiserror::Error;
 
 /// Characters of a statement that a message shows.
 const SHOWN_CHARS_MAX: usize = 200;
+/// The reasons for one statement. A forward can have some six.
+const REASONS_BYTES_MAX: usize = 2_000;
 
 /// A statement in a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -98,7 +100,7 @@ impl Report {
         match self.found.get_mut(place) {
             Some((known, _)) if *known > outcome => {}
             Some((known, all)) if *known == outcome => {
-                if all.len() < SHOWN_CHARS_MAX && !all.contains(&why) {
+                if all.len() < REASONS_BYTES_MAX && !all.contains(&why) {
                     *all += &format!("; {why}");
                 }
             }

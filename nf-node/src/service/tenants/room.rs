@@ -120,7 +120,8 @@ impl<'a> Room<'a> {
                 let free = free * u64::from(tenant.record.slots);
                 let message = format!(
                     "`{key}` is beyond the cluster's room, which is {free} for this tenant in the \
-                     fullest of its shards: lower it or those of other tenants, or make room with `nearstate capacity`"
+                     fullest of its shards: lower it or those of other tenants, or make room \
+                     with `nearstate capacity`"
                 );
                 return Err(TenantError::at(key, message));
             }

@@ -1,4 +1,4 @@
-//! Names the tenants that this node cannot serve, or whose VLAN does not join the nodes.
+//! Names the tenants that this node cannot serve, and those with a VLAN that lacks a node.
 
 use crate::router::election::Duty;
 use crate::router::layout::{Attachment, Layout};
