@@ -234,6 +234,22 @@ fn new_rules_leave_open_flows_open_and_denied_ones_denied() {
 }
 
 #[test]
+fn a_connection_opens_while_only_some_nodes_have_a_change_of_other_settings() {
+    let rules = format!("'allow out tcp port 8080', {ALLOW_LIST}");
+    let keys = |is_new: u16| format!("firewall.rule_epoch = {}", 10_000 + is_new);
+    let mut gateway = gateway(&rules, &keys(0));
+    for (port, versions) in [80, 8080].into_iter().flat_map(|it| [it; 64].into_iter().zip(0..)) {
+        let talk = Talk::tcp(port, &[&get(GOOD, 0), RESPONSE]);
+        for (at, sent) in talk.frames(1000 + versions).iter().enumerate() {
+            let settings = chain(&rules, &keys(versions >> at & 1));
+            gateway.cluster.apply(&format!("[chain]\n{settings}")).unwrap();
+            let fate = gateway.send(sent.side, &sent.frame);
+            assert!(matches!(fate, Fate::Left(..)), "{port} {versions:06b} {at}: {fate:?}");
+        }
+    }
+}
+
+#[test]
 fn wrong_rules_and_sets_say_what_to_write() {
     for (rule, words) in [
         ("allow out any domain a.test", "only 'tcp' and 'udp'"),

@@ -90,6 +90,12 @@ impl Domains {
             .is_some_and(|at| rules.all()[at].domains.is_some())
     }
 
+    /// Whether the rules deny a flow with any domain. An invitation may have opened it.
+    pub(super) fn denies(&self, Opening { side, tuple, .. }: &Opening) -> bool {
+        let rules = &self.stage.rules;
+        judge(rules, rules.first_match(*side, tuple), *side, tuple, || true).is_some()
+    }
+
     /// Marks the requested entry, because the rules may change before the flow has its own.
     pub(super) fn mark_provisional(&self, call: &mut Call<'_>) {
         let key = state_key::firewall(call.tenant(), &call.tuple());

@@ -211,8 +211,10 @@ impl StreamReader for Domains {
         let is_learned =
             self.learns && flow.side == Side::Inside && flow.tuple.destination.port != DNS_PORT;
         let is_wanted = is_learned || self.reads_answers_of(&flow) || self.awaits_domain(&flow);
-        // Older rules may have let its first packet pass for a domain, without an own entry.
-        let is_doubtful = flow.is_provisional || opens && flow.rule_epoch < self.rule_epoch;
+        // Older rules may have let its first packet pass for a domain, without an own entry. A flow
+        // that these rules allow anyway stays unread, or its bytes at older nodes would be missing.
+        let is_doubtful = flow.is_provisional
+            || opens && flow.rule_epoch < self.rule_epoch && (is_wanted || self.denies(&flow));
         Ok(is_doubtful
             || is_wanted && flow.rule_epoch >= self.rule_epoch
             || flow.rule_epoch != self.rule_epoch && call.peek(call.slot(), &key)?.is_some())
