@@ -4,7 +4,7 @@ use super::answers::{list, number, text};
 use super::items;
 use super::network;
 use super::size::{SHARDS, Size};
-use super::switch::{Datagram, Ends, Switch};
+use super::switch::{Datagram, Ends, Outcome, Switch, is_final};
 use crate::api::http::{Client, Response};
 use crate::process::{self, CLUSTER, Node, PROGRAM};
 use nearstate_test_rig::command::Ended;
@@ -316,28 +316,28 @@ impl Site {
         }
     }
 
-    /// Sends datagrams through a node, and returns how they have left.
-    ///
-    /// Like a host, it repeats those that are lost while a shard has no owner or a quota is used.
+    /// Sends datagrams that must pass through a node, and returns how they have left.
     #[track_caller]
     pub(super) fn deliver(&self, node: usize, all: &[Datagram]) -> Vec<Ends> {
+        let outcomes = self.final_outcomes(node, all);
+        let mut dropped = all.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_err());
+        if let Some((sent, outcome)) = dropped.next() {
+            panic!("{} are dropped, such as {:?}: {outcome:?}", 1 + dropped.count(), sent.ends);
+        }
+        outcomes.into_iter().flatten().collect()
+    }
+
+    /// Sends datagrams through a node, and returns the last outcome of each.
+    ///
+    /// Like a host, it repeats those that are lost while a shard has no owner or a quota is used.
+    pub(super) fn final_outcomes(&self, node: usize, all: &[Datagram]) -> Vec<Outcome> {
         let deadline = Instant::now() + self.size.timeout;
         let mut outcomes = self.switch.send(node, all, self.size.timeout);
         loop {
-            let lost = Vec::from_iter((0..all.len()).filter(|at| outcomes[*at].is_err()));
-            let Some(&first) = lost.first() else {
-                return outcomes.into_iter().flatten().collect();
-            };
-            let is_final = |at: &&usize| outcomes[**at].is_err_and(super::switch::is_final);
-            if let Some(&at) =
-                lost.iter().find(is_final).or((Instant::now() > deadline).then_some(&first))
-            {
-                panic!(
-                    "{} are dropped, such as {:?}: {:?}",
-                    lost.len(),
-                    all[at].ends,
-                    outcomes[at]
-                );
+            let is_lost = |at: &usize| outcomes[*at].is_err_and(|reason| !is_final(reason));
+            let lost = Vec::from_iter((0..all.len()).filter(is_lost));
+            if lost.is_empty() || Instant::now() > deadline {
+                return outcomes;
             }
             self.repeated.set(self.repeated.get() + lost.len() as u64);
             std::thread::sleep(Duration::from_millis(LOOK_AGAIN_MS));

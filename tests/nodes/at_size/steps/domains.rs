@@ -4,13 +4,12 @@ use super::settings::applied;
 use crate::at_size::answers::{assert_same, texts};
 use crate::at_size::items::{self, FIRST_RULES};
 use crate::at_size::site::Site;
-use crate::at_size::switch::{Datagram, is_final};
+use crate::at_size::switch::Datagram;
 use nearstate_inspect::samples::{crypto, hello, initial};
 use nearstate_nf_node::DropReason;
 use serde_json::Value;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
-use std::time::Instant;
 
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 77));
 const DENIED: u32 = 450;
@@ -37,15 +36,8 @@ fn hellos(vlan: Option<u16>, numbers: Range<u32>) -> Vec<Datagram> {
 /// The list has the lower part of these numbers.
 fn assert_verdicts(site: &Site, node: usize, numbers: Range<u32>) {
     site.deliver(node, &hellos(None, numbers.start..site.size.prefixes));
-    let mut open = hellos(None, site.size.prefixes..numbers.end);
-    let deadline = Instant::now() + site.size.timeout;
-    while !open.is_empty() {
-        let mut outcomes = site.switch.send(node, &open, site.size.timeout).into_iter();
-        open.retain(|_| match outcomes.next().unwrap() {
-            Err(DropReason::RuleDenied) => false,
-            Err(reason) if !is_final(reason) && Instant::now() < deadline => true,
-            other => panic!("a forbidden name: {other:?}"),
-        });
+    for outcome in site.final_outcomes(node, &hellos(None, site.size.prefixes..numbers.end)) {
+        assert_eq!(outcome, Err(DropReason::RuleDenied), "a forbidden name");
     }
 }
 

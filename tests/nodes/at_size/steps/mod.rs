@@ -15,6 +15,7 @@ mod routing;
 mod settings;
 mod store;
 mod tenants;
+mod zones;
 
 use super::site::Site;
 
@@ -116,6 +117,8 @@ pub(super) const CHECKS: &[Step] = steps![
     named::items,
     named::of_tenant,
     named::doctor,
+    zones::hairpins,
     cluster::logs,
     domains::after_kill,
+    zones::after_kill,
 ];
