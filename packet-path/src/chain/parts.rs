@@ -13,7 +13,6 @@ use crate::functions::balancer::hairpin::Hairpin;
 use crate::functions::balancer::load_balancer::{Balancing, LoadBalancer, Service};
 use crate::functions::balancer::maglev::Share;
 use crate::functions::firewall::Firewall;
-use crate::functions::firewall::hairpins::Servers;
 use crate::functions::nat::nat44::{Nat44, UNTRANSLATED_MAX};
 use crate::functions::nat::nat64::{Ipv6Inside, Nat64};
 use crate::nf::rules::RuleSet;
@@ -106,9 +105,7 @@ pub(super) fn let_rules_judge_hairpins(functions: &mut [Function], config: &Chai
     });
     // A chain with zones begins with its firewall.
     if let (Some(forwards), [Function::Firewall(firewall), ..]) = (forwards, functions) {
-        let backends = config.services().iter().flat_map(|it| &it.backends);
-        let backends = backends.map(|it| Endpoint::new(it.endpoint.ip(), it.endpoint.port()));
-        firewall.judge_hairpins(Servers { forwards, backends: backends.collect() });
+        firewall.judge_hairpins(forwards);
     }
 }
 

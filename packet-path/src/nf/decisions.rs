@@ -36,9 +36,11 @@ impl RuleNumber {
     }
 }
 
-/// The change that the load balancer requests for a client's packet.
+/// The change that the load balancer requests for a packet of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BalancerStep {
+    /// None of the others. In a chain with a NAT, each packet of a service begins with this.
+    Stays,
     /// A flow without an entry gets a backend.
     Opens,
     /// A flow leaves its backend for another one.

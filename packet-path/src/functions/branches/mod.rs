@@ -19,6 +19,7 @@ use crate::chain::Function;
 use crate::extension::{
     Call, Definition, Halt, PacketFunction, Phase, SettingsError, Setup, Skipped,
 };
+use crate::nf::decisions::BalancerStep;
 use crate::nf::state_key;
 use nearstate_placement::{Affinity, Balanced, FlowTuple, Side};
 
@@ -53,6 +54,7 @@ impl PacketFunction for Branches {
             Some(Balanced::Backend) => answers_client(call)?,
             balanced => balanced.is_some(),
         };
+        call.decisions().balancing = is_balanced.then_some(BalancerStep::Stays);
         call.skip(if is_balanced { self.nats } else { self.balancer });
         call.inner()
     }

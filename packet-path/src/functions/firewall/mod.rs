@@ -24,7 +24,7 @@
 pub(crate) mod domains;
 mod entry;
 pub(crate) mod guards;
-pub(crate) mod hairpins;
+mod hairpins;
 mod icmp_answers;
 pub(crate) mod rule_outcomes;
 pub mod tcp_state;
@@ -48,7 +48,7 @@ use crate::packet::headers::udp;
 use crate::packet::parsed::{IpVersion, Transport};
 use crate::verdict::{DropReason, Verdict};
 use entry::{Reset, is_from_high};
-use nearstate_placement::{FlowTuple, Side};
+use nearstate_placement::{FlowTuple, Side, StaticMap};
 use nearstate_store::mutant::{self, Mutant};
 use nearstate_store::{Condition, Entry, Fill, Key, Time, Value, Write};
 use std::sync::Arc;
@@ -73,7 +73,7 @@ pub struct Firewall {
     /// Whether window checks keep the windows in the entries up to date.
     has_window_checks: bool,
     /// `None` unless the rules judge hairpins.
-    servers: Option<Arc<hairpins::Servers>>,
+    forwards: Option<Arc<StaticMap>>,
 }
 
 impl Firewall {
@@ -92,7 +92,7 @@ impl Firewall {
             timeouts: Timeouts::default(),
             adopts: false,
             has_window_checks: false,
-            servers: None,
+            forwards: None,
         }
     }
 
@@ -120,9 +120,9 @@ impl Firewall {
         Self { has_window_checks, ..self }
     }
 
-    /// Lets the rules between zones judge the hairpins to the forwards among these servers.
-    pub(crate) fn judge_hairpins(&mut self, servers: hairpins::Servers) {
-        self.servers = Some(Arc::new(servers));
+    /// Lets the rules between zones judge the hairpins to these forwards.
+    pub(crate) fn judge_hairpins(&mut self, forwards: StaticMap) {
+        self.forwards = Some(Arc::new(forwards));
     }
 
     /// Whether this packet may belong to a flow that began before the firewall was added.
@@ -213,8 +213,8 @@ impl Firewall {
                 || mutant::is(Mutant::AdoptsStrangers)
         });
         refusal.or_else(|| {
-            let servers = self.servers.as_ref()?;
-            hairpins::refusal(&self.rules, servers, packet.side, packet.tuple(), decisions)
+            let forwards = self.forwards.as_ref()?;
+            hairpins::refusal(&self.rules, forwards, packet.side, packet.tuple(), decisions)
         })
     }
 
@@ -386,21 +386,16 @@ impl NetworkFunction for Firewall {
         let Some(entry) = state else {
             return self.process_new(packet, changes, decisions);
         };
+        if let Some(forwards) = &self.forwards
+            && let Some(reason) =
+                hairpins::refusal_of_known(&self.rules, forwards, packet, entry, decisions)
+        {
+            return Verdict::Drop(reason);
+        }
         let Some(flow) = Flow::decode(&entry.value) else {
             debug_assert!(false, "not a flow: {:?}", entry.value);
             return Verdict::Drop(DropReason::NoState);
         };
-        if let Some(servers) = &self.servers
-            && !hairpins::is_exempt(packet)
-        {
-            let tuple = *packet.tuple();
-            let opening = if flow.is_from_initiator(packet) { tuple } else { tuple.reversed() };
-            if let Some(reason) =
-                hairpins::refusal(&self.rules, servers, flow.opened_from, &opening, decisions)
-            {
-                return Verdict::Drop(reason);
-            }
-        }
         packet.keeps_source = flow.by_own_address && packet.side == Side::Inside;
         packet.is_of_newer_settings = flow.rule_epoch > self.rule_epoch;
         match packet.parsed.transport {

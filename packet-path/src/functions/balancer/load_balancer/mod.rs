@@ -379,7 +379,9 @@ impl LoadBalancer {
         {
             if let Some(turn) = Turn::of_client(packet, choice.phase, entry) {
                 ClientFlow::of(packet).turn(turn, entry, &self.timeouts, changes);
-                decisions.balancing = turn.establishes().then_some(BalancerStep::Establishes);
+                if turn.establishes() {
+                    decisions.balancing = Some(BalancerStep::Establishes);
+                }
             }
             packet.tuple_mut().destination = choice.to;
             return Verdict::Forward;

@@ -176,8 +176,12 @@ fn the_rules_between_zones_judge_a_hairpin_like_a_direct_call() {
 
 #[test]
 fn an_open_hairpin_does_not_follow_a_forward_into_a_denied_zone() {
-    let settings =
-        |client, server| with_dmz(&[["203.0.113.1", client], ["203.0.113.2", server]], JUDGES);
+    // The first server is a backend too, which must not exempt its other flows.
+    let settings = |client, server| {
+        with_dmz(&[["203.0.113.1", client], ["203.0.113.2", server]], JUDGES)
+            .replace("'nat']", "'nat', 'load-balancer']")
+            + &service("203.0.113.80:80", &["10.1.0.5:80"], "")
+    };
     for client in ["10.1.0.7:4000", "10.1.0.6:4000"] {
         let mut hosts = Hosts::new(&settings("10.1.0.6", "10.1.0.5"));
         let way = Traffic::new(UDP, client, "203.0.113.2:80");
@@ -208,6 +212,20 @@ fn a_host_with_a_forward_gets_the_answers_of_a_backend_in_a_later_zone() {
         .replace("'nat']", "'nat', 'load-balancer']")
         + &service("203.0.113.80:80", &["10.1.0.8:80"], "");
     Hosts::new(&text).open(Traffic::new(TCP, "10.0.0.5:4000", "203.0.113.80:80")).unwrap();
+}
+
+#[test]
+fn an_inside_client_of_a_service_does_not_count_as_the_host_of_a_forward_on_that_address() {
+    let range =
+        "{ protocol = 'tcp', external = '203.0.113.80:2000-62000', inside = '10.1.0.5:2000' }";
+    let text = with_dmz(&[["203.0.113.1", "10.0.0.5"]], JUDGES)
+        .replace("'nat']", "'nat', 'load-balancer']")
+        .replace("nat.static = [", &format!("nat.static = [{range}, "))
+        + &service("203.0.113.80:80", &["10.0.0.5:80"], "");
+    let mut hosts = Hosts::new(&text);
+    for port in 4000..4010 {
+        hosts.open(Traffic::new(TCP, &format!("10.0.0.7:{port}"), "203.0.113.80:80")).unwrap();
+    }
 }
 
 #[test]
