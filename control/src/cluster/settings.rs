@@ -491,13 +491,9 @@ impl ClusterClient {
         chain: ChainConfig,
         earlier: impl FnOnce() -> Option<ChainConfig>,
     ) -> Result<EndReport, SettingsError> {
-        let names = chain.function_names();
-        let has = |name| names.contains(&name);
-        let adopts = chain.firewall.iter().any(|it| it.adopts_open_flows == Some(true));
-        let invites = chain.pcp.enabled && (has("nat") || has("nat64"));
-        let without_rule = if !has("firewall") {
+        let without_rule = if !chain.function_names().contains(&"firewall") {
             WithoutRule::None
-        } else if invites || adopts || has("ftp") || has("tftp") {
+        } else if chain.admits_flows_without_a_rule() {
             let rules = OptionFuture::from(earlier().map(|it| self.rules_of(it))).await;
             rules.and_then(Result::ok).map_or(WithoutRule::None, WithoutRule::AllowedBy)
         } else {

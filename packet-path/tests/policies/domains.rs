@@ -250,6 +250,24 @@ fn a_connection_opens_while_only_some_nodes_have_a_change_of_other_settings() {
 }
 
 #[test]
+fn a_connection_from_outside_reaches_no_other_domain_after_its_rule_is_removed() {
+    let frames = Talk::tcp(80, &[&get(GOOD, 0), RESPONSE, &get(BAD, 0)]).frames(9);
+    for kept in [DENY_LIST, "'deny in tcp domain other.test'"] {
+        for removed_at in 1..frames.len() {
+            let mut gateway = gateway(&format!("'allow in tcp domain @web', {kept}"), "");
+            let passed = frames.iter().enumerate().take_while(|(at, sent)| {
+                if *at == removed_at {
+                    gateway.cluster.apply(&format!("[chain]\n{}", chain(kept, ""))).unwrap();
+                }
+                let side = if sent.side == Side::Inside { Side::Outside } else { Side::Inside };
+                matches!(gateway.send(side, &sent.frame), Fate::Left(..))
+            });
+            assert!((removed_at..frames.len()).contains(&passed.count()), "{kept} {removed_at}");
+        }
+    }
+}
+
+#[test]
 fn wrong_rules_and_sets_say_what_to_write() {
     for (rule, words) in [
         ("allow out any domain a.test", "only 'tcp' and 'udp'"),

@@ -31,6 +31,15 @@ impl ChainConfig {
         self.firewall.as_ref().is_some_and(|it| it.judges_hairpins)
     }
 
+    /// Whether PCP, a helper or adoption can let in a flow from outside that no rule matches.
+    #[doc(hidden)]
+    pub fn admits_flows_without_a_rule(&self) -> bool {
+        let names = self.function_names();
+        let has = |name| names.contains(&name);
+        let adopts = self.firewall.iter().any(|it| it.adopts_open_flows == Some(true));
+        self.pcp.enabled && (has("nat") || has("nat64")) || adopts || has("ftp") || has("tftp")
+    }
+
     /// Builds the firewall's rules: those of `rules`, and then those of `rules_file`.
     ///
     /// # Errors

@@ -93,7 +93,8 @@ impl Domains {
     /// Whether the rules deny a flow with any domain. An invitation may have opened it.
     pub(super) fn denies(&self, Opening { side, tuple, .. }: &Opening) -> bool {
         let rules = &self.stage.rules;
-        judge(rules, rules.first_match(*side, tuple), *side, tuple, || true).is_some()
+        judge(rules, rules.first_match(*side, tuple), *side, tuple, || self.has_invitations)
+            .is_some()
     }
 
     /// Marks the requested entry, because the rules may change before the flow has its own.
@@ -143,8 +144,11 @@ impl Domains {
             count(call, self.unclear);
             ground = Ground::Unclear;
         }
-        // If no rule could have allowed it, an invitation has opened the flow.
-        let is_invited = || rules.first_match(flow.side, &flow.tuple).is_none();
+        // If its own rules could not have allowed it, an invitation has opened the flow.
+        let is_invited = || {
+            flow.rule_epoch == self.rule_epoch
+                && rules.first_match(flow.side, &flow.tuple).is_none()
+        };
         let found = rule.map(|at| rules.match_at(at));
         let ruling = match judge(rules, found, flow.side, &flow.tuple, is_invited) {
             None if ground == Ground::Unclear => {

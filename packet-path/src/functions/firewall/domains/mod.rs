@@ -76,6 +76,7 @@ pub(super) fn add(
     }
     let reader = Domains {
         learns: section.learn_domains,
+        has_invitations: setup.chain().admits_flows_without_a_rule(),
         rule_epoch: section.rule_epoch,
         resolved: tests().filter(|it| it.needs_answer).cloned().collect(),
         infos: stage.rules.all().iter().map(|rule| info(rule.label(), rule.action)).collect(),
@@ -94,6 +95,7 @@ pub(super) fn add(
 struct Domains {
     stage: RuleOutcomes,
     learns: bool,
+    has_invitations: bool,
     rule_epoch: u64,
     /// The domains of rules with `resolved`.
     resolved: Vec<DomainTest>,
