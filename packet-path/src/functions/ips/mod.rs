@@ -37,6 +37,8 @@ const THRESHOLDS_MAX: usize = 8;
 const OWN_LIMITS: [&str; 3] = ["frame_alerts", "frame_thresholds", "frame_xbits"];
 /// From this level on, all nodes judge the repeat of a segment that is stored but was dropped.
 const REREADING_LEVEL: u32 = 3;
+/// From this level on, all nodes pass a direction that another has stopped following.
+const DIRECTIONS_LEVEL: u32 = 3;
 /// A connection is blocked when a segment and its repeats have been dropped so often.
 const DROPS_MAX: u8 = 6;
 
@@ -160,6 +162,10 @@ impl StoredState for FlowState {
 }
 
 impl Inspector {
+    fn depth_ends_flow(&self) -> bool {
+        self.depth_ends == DepthEnds::Flow || self.level.load(Ordering::Relaxed) < DIRECTIONS_LEVEL
+    }
+
     fn finding(&self, found: &Match, state: &FlowState, reading: &Sighting<'_>) -> Finding {
         let Sighting { packet, flow_id, is_of_stream } = *reading;
         let ruling = match (found.rule.action, found.is_of_flow) {
@@ -334,8 +340,7 @@ impl StreamReader for Inspector {
     }
 
     fn interest(&self, state: &FlowState, ordered: [u64; 2]) -> Interest {
-        let is_deep =
-            |bytes: &u64| self.depth_ends == DepthEnds::Flow && *bytes >= self.depth_bytes;
+        let is_deep = |bytes: &u64| self.depth_ends_flow() && *bytes >= self.depth_bytes;
         if state.is_passed() {
             Interest::Nothing
         } else if state.is_encrypted() && self.encrypted == Encrypted::Skip {
@@ -348,7 +353,7 @@ impl StreamReader for Inspector {
     }
 
     fn depth_bytes(&self, _: &FlowState, _: Direction) -> u64 {
-        if self.depth_ends == DepthEnds::Flow { u64::MAX } else { self.depth_bytes }
+        if self.depth_ends_flow() { u64::MAX } else { self.depth_bytes }
     }
 
     fn notes<'m>(&self, memory: &'m mut Memory) -> Option<&'m mut Notes> {

@@ -172,6 +172,18 @@ fn a_released_flow_returns_to_the_fast_path_until_its_ports_are_used_again() {
 }
 
 #[test]
+fn the_depth_releases_the_whole_flow_while_an_earlier_release_may_get_its_segments() {
+    for level in [2, 3] {
+        let mut talk = start("'ips'", "ips.depth_bytes = 100", &[DROP]);
+        talk.cluster.chain().chain().set_level(level);
+        talk.connect();
+        assert_eq!(talk.data(SERVER, 0, [b'-'; 100]), PASSES);
+        talk.acknowledge(CLIENT, 100);
+        assert_eq!(talk.data(CLIENT, 0, TEXT), if level == 2 { PASSES } else { "signature" });
+    }
+}
+
+#[test]
 fn flowbits_and_messages_survive_their_nodes() {
     let rules = [
         "alert http any any -> any any (http.uri; content:\"/secret\"; \
