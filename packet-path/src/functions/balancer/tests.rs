@@ -8,7 +8,7 @@ use super::connections::Connections;
 use super::findings::ProbeFailure;
 use super::outages::{News, Outages};
 use super::settings::CHECKED_MAX;
-use super::verdicts::{BackendId, Verdicts};
+use super::verdicts::{BackendId, Verdicts, is_newer_choice};
 use crate::chain::Chain;
 use crate::config::chain::{ServiceConfig, WhenAllDown};
 use crate::config::cluster_document::ClusterDocument;
@@ -308,6 +308,10 @@ fn a_node_with_an_old_verdict_leaves_newer_connections_alone() {
     let old = site.records.clone();
     site.set_up(0, true);
     site.connect(client(1, 0), WEB).unwrap();
+    let choice = site.cluster.entries(KeyKind::Balance as u8)[0].1.value;
+    let is_newer =
+        |it: &Records| is_newer_choice(&choice, site.cluster.chain().chain(), it.revision());
+    assert!(is_newer(&old) && !is_newer(&site.records));
     site.restart_with(&old);
     assert_eq!(site.request(ACK, client(1, 0), WEB), Ok(0));
     site.set_up(0, false);

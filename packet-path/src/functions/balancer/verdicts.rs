@@ -8,13 +8,15 @@ use super::findings::{Finding, ProbeFailure};
 use crate::chain::{Chain, Function};
 use crate::config::chain::{BackendConfig, ServiceConfig, WhenAllDown};
 use crate::frame::Mark;
+use crate::functions::balancer::load_balancer::Choice;
+use crate::functions::balancer::load_balancer::entries::REVISION_WORD;
 use crate::functions::balancer::load_balancer::standing::{Health, Standing};
 use core::fmt;
 use core::net::SocketAddr;
 use nearstate_placement::steering::ip_protocol::Named;
 use nearstate_placement::system::records::{RecordChange, Records};
 use nearstate_store::mutant::AnyMutant;
-use nearstate_store::{Endpoint, TenantId};
+use nearstate_store::{Endpoint, TenantId, Value};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -142,6 +144,14 @@ impl fmt::Display for BackendId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {} {}", self.backend, Named(self.protocol), self.service)
     }
+}
+
+/// Whether an entry's backend was chosen under newer settings than a chain, or under newer verdicts
+/// than a revision of the records. A node must then leave the connection alone.
+#[doc(hidden)]
+pub fn is_newer_choice(value: &Value, chain: &Chain, revision: u64) -> bool {
+    chain.balancer().is_some_and(|it| Choice::decode(value).epoch > it.epoch())
+        || value.0[REVISION_WORD] > revision
 }
 
 /// The verdict that a backend is down.

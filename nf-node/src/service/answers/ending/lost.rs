@@ -6,6 +6,7 @@
 use super::lost_forwards::LostForwards;
 use crate::config::chain::ServiceConfig;
 use crate::functions::balancer::load_balancer::Choice;
+use crate::functions::balancer::verdicts::is_newer_choice;
 use crate::nf::state_key::{KeyKind, source_of_client};
 use crate::packet::headers::tcp;
 use crate::pipe::SteeredChain;
@@ -54,6 +55,11 @@ impl Lost {
             return false;
         }
         let tenant = key.tenant();
+        // The backend may return, and get new connections, while a large table is searched.
+        let [_, Serving { chains, revision, .. }] = &self.states;
+        if chains.get(&tenant).is_some_and(|it| is_newer_choice(value, it.chain(), *revision)) {
+            return false;
+        }
         let (client, service) = key.ends();
         let endpoint = Choice::decode(value).to;
         let given = table.get(&source_of_client(tenant, tcp::PROTOCOL, client, endpoint));
@@ -87,6 +93,8 @@ struct Serving {
     served: Served,
     chains: BTreeMap<TenantId, Arc<SteeredChain>>,
     backends: BTreeSet<Backend>,
+    /// That of the records with the verdicts.
+    revision: u64,
 }
 
 impl Serving {
@@ -101,7 +109,7 @@ impl Serving {
             );
         }
         let chains = served.all().map(|it| (it.id(), it.chain.clone())).collect();
-        Self { served, chains, backends }
+        Self { served, chains, backends, revision: records.revision() }
     }
 
     /// Whether a flow with these endpoints goes on. `None` if there is no such tenant.

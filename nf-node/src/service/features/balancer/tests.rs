@@ -219,6 +219,24 @@ async fn a_dispute_brings_the_last_probe_of_a_streak_forward() {
 }
 
 #[tokio::test]
+async fn a_timeout_during_a_stall_of_the_prober_does_not_count() {
+    let listener = TcpListener::bind(LOCAL).await.unwrap();
+    let to = listener.local_addr().unwrap();
+    let target = Target { tenant: 0, backend: format!("6/192.0.2.1:80/{to}").try_into().unwrap() };
+    let keys = "kind = 'http'\nfall = 1\ninterval_ms = 100\ntimeout_ms = 1000";
+    let order = Order { check: toml::from_str(keys).unwrap(), network: Network::Host };
+    let (orders, received) = watch::channel(BTreeMap::new());
+    let board = Board::default();
+    tokio::spawn(follow_orders(received, board.clone()));
+    orders.send_replace([(target, order)].into());
+    let _unanswered = listener.accept().await.unwrap();
+    // The prober shares this thread.
+    std::thread::sleep(core::time::Duration::from_millis(1300));
+    let _next = listener.accept().await.unwrap();
+    assert!(board.findings.borrow().is_empty());
+}
+
+#[tokio::test]
 async fn a_node_that_keeps_disagreeing_begins_only_one_dispute() {
     let target = |port| {
         let backend = format!("6/192.0.2.1:80/10.0.0.2:{port}").try_into().unwrap();

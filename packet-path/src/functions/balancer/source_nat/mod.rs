@@ -164,7 +164,8 @@ impl SourceNat {
             return self.open(call, sources, key, epoch);
         };
         let Choice { to: source, phase, epoch: stored } = Choice::decode(&entry.value);
-        let is_removed = !sources.addresses.contains(&source.address);
+        let is_removed =
+            !sources.addresses.contains(&source.address) && !is_of_newer_settings(call, flow)?;
         if is_removed && protocol == tcp::PROTOCOL && segment(call.packet()) != Some(Segment::Syn) {
             // The backend knows the connection only by this source, so its reset needs it.
             if segment(call.packet()).is_some_and(|it| it != Segment::Reset) {
@@ -286,6 +287,14 @@ impl SourceNat {
             Turn::ABORT.request(key, &open, other_place(&key, &open), &self.timeouts, changes);
         }))
     }
+}
+
+/// Whether another node has opened a flow under settings that this node lacks yet.
+#[cold]
+fn is_of_newer_settings(call: &mut Call<'_>, flow: ClientFlow) -> Result<bool, Halt> {
+    let choice = call.peek(call.slot(), &flow.key())?.map(|it| Choice::decode(&it.value));
+    let balancer = super::balancer_in(call.built_in());
+    Ok(choice.zip(balancer).is_some_and(|(choice, balancer)| choice.epoch > balancer.epoch()))
 }
 
 fn other_place(key: &Key, entry: &Entry) -> Place {

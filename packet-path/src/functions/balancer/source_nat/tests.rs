@@ -140,6 +140,23 @@ fn a_connection_of_a_removed_address_is_refused_and_its_reset_reaches_the_backen
     }
 }
 
+#[test]
+fn a_node_with_older_settings_keeps_a_connection_of_an_added_address() {
+    for functions in CHAINS {
+        let version = |epoch: u64, sources| {
+            let head = format!("epoch = {epoch}\ntable_size");
+            with_sources(functions, sources).replace("table_size", &head)
+        };
+        let mut hosts = Hosts::new(&version(10_001, "'10.0.0.2'"));
+        let way = Traffic::new(TCP, "192.0.2.1:4000", WEB);
+        let seen = hosts.open(way).unwrap();
+        hosts.cluster.apply(&version(10_000, "'10.0.0.1'")).unwrap();
+        assert_eq!(hosts.send(way, ACK), Ok(seen));
+        hosts.cluster.apply(&version(10_001, "'10.0.0.2'")).unwrap();
+        hosts.talk(way, seen);
+    }
+}
+
 /// The balancer's further condition leaves no room in the first transaction.
 #[test]
 fn services_with_and_without_source_nat_share_a_backend() {
