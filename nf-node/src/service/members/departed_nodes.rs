@@ -1,29 +1,39 @@
 //! Decides from the members in each map when this node's router must announce its addresses.
 
-use nearstate_placement::Map;
+use nearstate_placement::{Map, MemberState};
 use nearstate_store::NodeId;
 use std::collections::BTreeSet;
 
-/// The members that were alive in the last map.
+/// The members in the last map.
 #[derive(Debug, Default)]
-pub(crate) struct DepartedNodes(BTreeSet<NodeId>);
+pub(crate) struct DepartedNodes {
+    alive: BTreeSet<NodeId>,
+    /// These still forward. Below level 3 each of their packets draws the switch back to them.
+    leaving: BTreeSet<NodeId>,
+}
 
 impl DepartedNodes {
     /// Records a map. Returns whether this node's router must announce its addresses: a member is
     /// gone since the last map, or this node is the only member in the first map. A node that is
     /// not alive itself must not draw traffic.
     pub(crate) fn update(&mut self, map: &Map, me: NodeId) -> bool {
-        let alive = map.alive().map(|member| member.id).collect();
-        let before = core::mem::replace(&mut self.0, alive);
-        let begins_alone = before.is_empty() && self.0.len() == 1;
-        self.0.contains(&me) && (begins_alone || !before.is_subset(&self.0))
+        let leaving = map.members.iter().filter(|member| member.state == MemberState::Leaving);
+        let now = Self {
+            alive: map.alive().map(|member| member.id).collect(),
+            leaving: leaving.map(|member| member.id).collect(),
+        };
+        let before = core::mem::replace(self, now);
+        let begins_alone = before.alive.is_empty() && self.alive.len() == 1;
+        let has_all =
+            before.alive.is_subset(&self.alive) && before.leaving.is_subset(&self.leaving);
+        self.alive.contains(&me) && (begins_alone || !has_all)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nearstate_placement::{Member, MemberState};
+    use nearstate_placement::Member;
 
     fn map(alive: &[u64]) -> Map {
         let member = |id: &u64| Member {
@@ -46,6 +56,18 @@ mod tests {
         }
         let joins = DepartedNodes::default().update(&map(&[1, 2]), NodeId(1));
         assert!(!joins, "the other one has the address");
+    }
+
+    #[test]
+    fn a_router_announces_itself_again_once_a_leaving_member_has_stopped_forwarding() {
+        use MemberState::{Alive, Leaving, Left};
+        let mut departed = DepartedNodes::default();
+        let mut map = map(&[1, 2]);
+        let announces = [Alive, Leaving, Leaving, Left, Left].map(|state| {
+            map.members[1].state = state;
+            departed.update(&map, NodeId(1))
+        });
+        assert_eq!(announces, [false, true, false, true, false]);
     }
 
     #[test]
