@@ -30,6 +30,7 @@ use super::ports::{self, port_words, wait_for_ports};
 use super::routing::Routing;
 use super::routing_log::{self, EdgeTasks};
 use super::state::control::Control;
+use super::state::fetch::settings::first_records;
 use super::state::kernel::{Kernel, KernelView};
 use super::state::metrics_listener::{self, MetricsListener};
 use super::state::nonce::draw_nonce;
@@ -256,6 +257,7 @@ impl Node {
         }
         let heir = Heir { last, lineage: identity.life.lineage, shape: used };
         identity.form_after(config, &half, heir.found(half.state(), config, offer)).await?;
+        first_records(identity.life.node, &half.store, &half.state().cluster.view).await;
         let (stages, chain) = load_first_stages(half.state(), chain, config).await?;
         let (identity, seed, tenants) = (&identity, nonce, LiveRoster::prepare(half.state()).await);
         let parts =

@@ -4,8 +4,11 @@
 //! The edge: pauses between retries.
 
 use crate::service::state::system_view::SystemView;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use nearstate_placement::messages::questions::Answer;
 use nearstate_placement::messages::records::{RecordAnswer, RecordQuestion};
+use nearstate_placement::system::records::RECORDS_LEVEL;
 use nearstate_store::server::driver::Store;
 use nearstate_store::{NodeId, ShardId};
 use std::sync::Arc;
@@ -15,10 +18,44 @@ use std::time::Duration;
 const SETTINGS_WAIT_MS: u32 = 1_000;
 /// Timeout for the answer.
 const SETTINGS_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Longest wait of a starting node for the records.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a node did not answer.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Pause after a node of release 0.1.0 has refused the question.
 const OLD_NODE_PAUSE: Duration = Duration::from_secs(2);
+
+/// Gets the records before a node takes packets, so that it knows blocked clients and dead backends.
+///
+/// The node goes on without them if no replica answers, because all nodes may be starting.
+#[expect(clippy::disallowed_methods, reason = "the edge: limits the wait")]
+pub(crate) async fn first_records(me: NodeId, store: &Arc<Store>, view: &SystemView) {
+    if view.settings().level < RECORDS_LEVEL {
+        return;
+    }
+    let question = &RecordQuestion::Records { from: 0, wait_ms: 0 }.encode();
+    let ask = |node| async move {
+        loop {
+            let answer = store.call(node, question.clone(), FIRST_TIMEOUT).await;
+            if let Ok(Ok(RecordAnswer::Records(records))) =
+                answer.map(|it| RecordAnswer::decode(&it))
+            {
+                return records;
+            }
+            pause(RETRY_PAUSE).await;
+        }
+    };
+    let mut answers = FuturesUnordered::from_iter(other_replicas(me, view).into_iter().map(ask));
+    if let Ok(Some(records)) = tokio::time::timeout(FIRST_TIMEOUT, answers.next()).await {
+        view.publish_records(Arc::new(records));
+    }
+}
+
+fn other_replicas(me: NodeId, view: &SystemView) -> Vec<NodeId> {
+    let map = view.map();
+    let replicas = map.shard(ShardId::SYSTEM).into_iter().flat_map(|it| &it.replicas);
+    replicas.copied().filter(|id| *id != me).collect()
+}
 
 /// Keeps the settings and records of a view up to date. Never ends.
 pub(crate) async fn run(me: NodeId, store: &Arc<Store>, view: &SystemView) {
@@ -41,9 +78,7 @@ pub(crate) async fn run(me: NodeId, store: &Arc<Store>, view: &SystemView) {
 
 /// Asks one replica of the system shard, the next one in each turn.
 async fn ask(me: NodeId, store: &Arc<Store>, view: &SystemView, turn: usize) -> Option<Vec<u8>> {
-    let map = view.map();
-    let replicas = map.shard(ShardId::SYSTEM)?.replicas.iter().copied();
-    let others: Vec<NodeId> = replicas.filter(|id| *id != me).collect();
+    let others = other_replicas(me, view);
     let node = others.get(turn % others.len().max(1))?;
     let newer_than = view.settings().mark();
     let records = view.records().revision();
