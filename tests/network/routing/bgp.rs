@@ -50,7 +50,7 @@ fn configure(rig: &Rig, node: usize, router: &str) -> String {
     rig.edit(node, |mut text| {
         let old = text.find("[router.inside]").unwrap()..text.find("[chain]").unwrap();
         text.replace_range(old, &router.replace("NODE", &node.to_string()));
-        text
+        format!("metrics = '127.0.0.1:900{node}'\n{text}")
     });
     command
 }
@@ -64,6 +64,24 @@ fn until_next_hops(rig: &Rig, nodes: &[usize]) {
             (1..=3).filter(has).eq(nodes.iter().copied())
         });
     }
+}
+
+fn the_last_announcing_node_may_not_stop(rig: &Rig) {
+    let reload_others = |router: &str| {
+        for node in [2, 3] {
+            configure(rig, node, router);
+        }
+        rig.ask("reload --all");
+    };
+    let to_stop = |node| format!("{PROGRAM} ready --to-stop --metrics 127.0.0.1:900{node}");
+    reload_others(&ROUTER.replace(r#"["pools"]"#, "[]"));
+    WAIT.until("n1 must stay", || {
+        rig.attempt(NODES, &to_stop(1)).1.contains("routes on `outside`")
+    });
+    WAIT.until("n2 may stop", || rig.attempt(NODES, &to_stop(2)).0);
+    reload_others(ROUTER);
+    WAIT.until("n1 may stop", || rig.attempt(NODES, &to_stop(1)).0);
+    until_next_hops(rig, &[1, 2, 3]);
 }
 
 #[test]
@@ -104,6 +122,7 @@ fn routers_follow_nodes_that_start_reload_end_and_die() {
     until_next_hops(&rig, &[1, 2, 3]);
     // A node forwards before its replicas vote.
     until_whole(&rig);
+    the_last_announcing_node_may_not_stop(&rig);
     nodes[1].child.kill().unwrap();
     until_next_hops(&rig, &[1, 3]);
     WAIT.until("a ping passes again", || rig.attempt(CLIENT, &ping).0);

@@ -10,7 +10,7 @@ use nearstate_placement::planning::service::ClusterControl;
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::{LogIndex, NodeId, ShardId};
 
-/// Returns why a shard would lose its majority if the node ended now.
+/// Returns why a shard would lose its majority, or a feature would fail, if the node ended now.
 pub(crate) async fn obstacles_to_stop(state: &NodeState) -> Vec<String> {
     let cluster = &state.cluster;
     let Some(store) = cluster.store() else { return Vec::new() };
@@ -26,7 +26,9 @@ pub(crate) async fn obstacles_to_stop(state: &NodeState) -> Vec<String> {
         let obstacle = Replica::read(&control, shard).await.need_for(cluster.me, is_there)?;
         Some(format!("{shard}: {obstacle}"))
     });
-    join_all(shards).await.into_iter().flatten().collect()
+    let features = join_all(state.features.iter().map(|it| it.obstacles_to_stop(state)));
+    let (shards, features) = futures::future::join(join_all(shards), features).await;
+    shards.into_iter().flatten().chain(features.concat()).collect()
 }
 
 /// What is known about a replica of this node.

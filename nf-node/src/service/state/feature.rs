@@ -52,6 +52,11 @@ pub(crate) trait Feature: Send + Sync {
     /// Adds the counts by which `nearstate status` finds the feature's problems.
     fn status(&self, _node: &NodeState, _counts: &mut StatusCounts) {}
 
+    /// Returns why the cluster needs this node now, for `nearstate ready --to-stop`.
+    fn obstacles_to_stop<'a>(&'a self, _node: &'a NodeState) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async { Vec::new() })
+    }
+
     /// Returns the definitions of its metrics, for the manual.
     #[cfg_attr(not(test), expect(dead_code, reason = "a test writes the manual"))]
     fn families(&self) -> &'static [Definition] {

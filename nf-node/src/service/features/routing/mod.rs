@@ -3,6 +3,7 @@
 mod announcements;
 mod answers;
 mod flapping;
+mod last_announcer;
 mod member_watch;
 mod metrics;
 pub(crate) mod orders;
@@ -61,6 +62,10 @@ impl Feature for Routing {
             counts.add("bgp_announces_nothing", bgp.obstacle.is_some().into());
             counts.add("bgp_sessions_down", down.count() as u64);
         }
+    }
+
+    fn obstacles_to_stop<'a>(&'a self, node: &'a NodeState) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(last_announcer::obstacles(node))
     }
 
     fn families(&self) -> &'static [Definition] {

@@ -1,0 +1,38 @@
+//! Tells whether routers would lose their last route to the cluster if this node ended.
+//!
+//! A restarted node votes long before a router that delays new sessions has its routes again.
+
+use crate::service::messages::routing_state::{BgpState, RoutingQuestion, RoutingState};
+use crate::service::state::node_state::NodeState;
+use core::time::Duration;
+use futures::future::join_all;
+use std::collections::BTreeSet;
+
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Names the attachments where other members have BGP peers too, but only this node announces.
+pub(super) async fn obstacles(state: &NodeState) -> Vec<String> {
+    let Some(own) = state.routing().and_then(|it| super::answers::bgp(it)) else {
+        return Vec::new();
+    };
+    let cluster = &state.cluster;
+    let ask = async |node| {
+        let answer = cluster.call(node, RoutingQuestion::Bgp {}.encode(), ANSWER_TIMEOUT).await;
+        RoutingState::decode(&answer?)?.bgp
+    };
+    let map = cluster.view.map();
+    let others = map.alive().filter(|it| it.id != cluster.me).map(|it| ask(it.id));
+    let others = Vec::from_iter(join_all(others).await.into_iter().flatten());
+    let is_needed = |name: &&str| {
+        others.iter().flat_map(|it| &it.peers).any(|it| it.attachment == *name)
+            && !others.iter().any(|it| announcing(it).contains(name))
+    };
+    let words = |name| format!("no other node announces routes on `{name}`: see `nearstate bgp`");
+    announcing(&own).into_iter().filter(is_needed).map(words).collect()
+}
+
+/// Returns the attachments on which a node attracts packets.
+fn announcing(bgp: &BgpState) -> BTreeSet<&str> {
+    let served = bgp.peers.iter().filter(|it| it.is_established() && it.announced > 0);
+    served.filter(|_| bgp.obstacle.is_none()).map(|it| it.attachment.as_str()).collect()
+}
