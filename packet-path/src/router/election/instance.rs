@@ -5,6 +5,7 @@
 //! counted, not timed, so a pause of the node cannot shorten its wait.
 
 use super::Duty;
+use super::damping::Damping;
 use nearstate_store::{Address, Time};
 
 /// Polls or hellos that a backup misses before it becomes a candidate.
@@ -87,6 +88,7 @@ pub(super) struct Instance {
     unheard_hellos: u8,
     /// Whether the node has ever heard another one here, also before its link went down.
     has_met: bool,
+    damping: Damping,
 }
 
 impl Default for Instance {
@@ -103,6 +105,7 @@ impl Default for Instance {
             last_host: None,
             unheard_hellos: 0,
             has_met: false,
+            damping: Damping::default(),
         }
     }
 }
@@ -139,10 +142,14 @@ impl Instance {
     pub(super) fn late_at(&self) -> Time {
         match self.state {
             State::Active { .. } if self.is_followed => {
-                self.due_at.plus_ms(u64::from(MISSES_MAX) * self.facts.poll_ms)
+                self.due_at.plus_ms(u64::from(self.misses_max(self.due_at)) * self.facts.poll_ms)
             }
             _ => NEVER,
         }
+    }
+
+    fn misses_max(&self, now: Time) -> u8 {
+        MISSES_MAX * self.damping.factor(now)
     }
 
     pub(super) fn set_facts(&mut self, now: Time, facts: Facts) {
@@ -171,6 +178,9 @@ impl Instance {
     /// Stops using the shared address until it is clear that no other node has taken over.
     pub(super) fn doubt(&mut self, now: Time) {
         if self.duty() == Duty::Active && self.facts.has_polls && self.term > 0 {
+            if self.late_at() <= now {
+                self.damping.note_election(now);
+            }
             self.stand(now, true);
         }
     }
@@ -255,7 +265,8 @@ impl Instance {
     pub(super) fn step(&mut self, now: Time) -> Option<Kind> {
         match self.state {
             State::Absent => self.due_at = NEVER,
-            State::Backup { misses: MISSES_MAX } => {
+            State::Backup { misses } if misses >= self.misses_max(now) => {
+                self.damping.note_election(now);
                 self.has_lost_active = self.facts.has_polls;
                 self.stand(now, true);
             }

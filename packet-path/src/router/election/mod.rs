@@ -13,6 +13,7 @@
 //! `each_drawn_failure_moves_the_shared_address_at_most_once`.
 
 mod board;
+mod damping;
 mod instance;
 mod instances;
 mod message;
