@@ -133,7 +133,8 @@ impl ClusterStatus {
             Subject::Tenants,
             format!("Several nodes are active on a VLAN of {}.", self.named_after("vlan_split:")?),
             "Hosts there may be cut off. Check that each node's port of the switch carries that \
-             VLAN; `nearstate neighbours --tenant NAME` shows the roles.",
+             VLAN; `nearstate neighbours --tenant NAME` shows the roles. Meanwhile, `nearstate drain \
+             NODE --withdraw` takes a node with such a port out.",
         ))
     }
 
@@ -301,6 +302,7 @@ impl MemberStatus {
             (self.counter("host_forwards") > 0).then_some(NodeFault::Bypassed),
             is_disk_full.then_some(NodeFault::DiskFull),
             (self.counter("nat_records_failing") > 0).then_some(NodeFault::RecordsFail),
+            (self.counter("nat_records_lost") > 0).then_some(NodeFault::RecordsLost),
             (self.counter("nat_clock_differs") > 0).then_some(NodeFault::ClockDiffers),
             (self.counter("nat_exports_failing") > 0).then_some(NodeFault::ExportFails),
             (self.counter("alert_file_failing") > 0).then_some(NodeFault::AlertFileFails),
@@ -360,6 +362,7 @@ enum NodeFault {
     Bypassed,
     DiskFull,
     RecordsFail,
+    RecordsLost,
     ClockDiffers,
     ExportFails,
     AlertFileFails,
@@ -391,6 +394,7 @@ impl NodeFault {
             Self::Bypassed => "its host forwards packets past the firewall".to_owned(),
             Self::DiskFull => "its disk is full".to_owned(),
             Self::RecordsFail => "it cannot write its NAT records".to_owned(),
+            Self::RecordsLost => "it has lost NAT records within the last hour".to_owned(),
             Self::ClockDiffers => "its clock differs, so its NAT records do not count".to_owned(),
             Self::ExportFails => "its NAT records do not reach a collector".to_owned(),
             Self::AlertFileFails => "it cannot write its file of alerts".to_owned(),
@@ -427,9 +431,10 @@ impl NodeFault {
                 "It takes no part, and joins as a new member once other nodes own every shard."
             }
             Self::UnsavedSettings
-            | Self::RecordsFail
+            | Self::RecordsLost
             | Self::ExportFails
             | Self::AlertFileFails => "See its log.",
+            Self::RecordsFail => "See its log. A restart loses the records that wait in memory.",
             Self::ClockDiffers => "Synchronize the clocks of the hosts.",
             Self::UnusableSettings => "See its log; correct them, or run `nearstate config undo`.",
             Self::Bypassed => "Give it CAP_NET_ADMIN, or switch forwarding off as its log says.",
@@ -627,6 +632,7 @@ mod tests {
             ("vlan_split:shop", Warning, "active on a VLAN of shop."),
             ("tenant_unserved:shop", Warning, "newest file of shop."),
             ("nat_records_failing", Warning, "cannot write its NAT records"),
+            ("nat_records_lost", Warning, "has lost NAT records"),
             ("nat_clock_differs", Warning, "clock differs"),
             ("nat_exports_failing", Warning, "reach a collector"),
             ("alert_file_failing", Warning, "file of alerts"),

@@ -7,6 +7,7 @@ use crate::finding::{Finding, Subject};
 use crate::{NodeLoad, PoolUse};
 use futures::future::join3;
 use nearstate_nf_node::DropReason;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -14,6 +15,12 @@ use tokio::time::timeout;
 const USE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Busy share of a packet thread from which it has no reserve for a burst.
 const BUSY_SHARE_MAX: f64 = 0.9;
+
+/// The drops of packets that have waited for the store in vain.
+const WAITS: [DropReason; 3] =
+    [DropReason::StoreUnavailable, DropReason::ParkingFull, DropReason::LeaseOver];
+/// Their share of a packet thread's packets from which connections suffer.
+const WAITS_PERCENT_MAX: f64 = 1.0;
 
 /// The drops that mean a lack of room, with the remedy for each.
 const REFUSALS: [(DropReason, &str); 3] = [
@@ -36,7 +43,8 @@ impl ClusterStatus {
             let summary = format!("{} packets a second are dropped as {reason}.", rate.ceil());
             (rate > 0.0).then(|| Finding::critical(Subject::Room, summary, *advice))
         });
-        let of_loads = loads.iter().filter_map(of_load).chain(refusals);
+        let of_loads =
+            loads.iter().flat_map(|it| [of_load(it), of_waits(it)]).flatten().chain(refusals);
         Self { shortages: of_loads.chain(pools.iter().filter_map(of_pool)).collect(), ..self }
     }
 }
@@ -67,6 +75,24 @@ fn of_load(load: &NodeLoad) -> Option<Finding> {
     })
 }
 
+fn of_waits(load: &NodeLoad) -> Option<Finding> {
+    // Known flows in the kernel path would hide that no new one gets through.
+    let rate =
+        failed_waits_per_s(&load.drop_rates, load.packets_per_s - load.kernel_packets_per_s)?;
+    Some(Finding::warning(
+        Subject::Node(load.id),
+        format!("{} drops {rate} packets a second that wait for their state.", load.name),
+        "Check the processors and disks of all hosts, and the network between them. `nearstate \
+         watch drops` shows whether one sender floods the node.",
+    ))
+}
+
+/// Returns the rate of the drops in [`WAITS`], if it matters.
+fn failed_waits_per_s(drop_rates: &BTreeMap<String, f64>, packets_per_s: f64) -> Option<f64> {
+    let rate: f64 = WAITS.iter().filter_map(|reason| drop_rates.get(reason.name())).sum();
+    (rate * 100.0 > packets_per_s.max(0.0) * WAITS_PERCENT_MAX).then(|| rate.ceil())
+}
+
 fn of_pool(pool: &PoolUse) -> Option<Finding> {
     let percent = pool.total.percent();
     (percent > NEARLY_FULL_PERCENT as f64).then(|| {
@@ -77,4 +103,18 @@ fn of_pool(pool: &PoolUse) -> Option<Finding> {
              the hosts with the most ports.",
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_frequent_drops_for_a_slow_store_are_a_problem() {
+        let rates = [("store-unavailable", 6.0), ("parking-full", 5.5), ("rule-denied", 500.0)];
+        let rates = rates.map(|(reason, rate)| (reason.to_owned(), rate)).into();
+        assert_eq!(failed_waits_per_s(&rates, 1_000.0), Some(12.0));
+        assert_eq!(failed_waits_per_s(&rates, 2_000.0), None);
+        assert_eq!(failed_waits_per_s(&BTreeMap::new(), 0.0), None);
+    }
 }

@@ -3,8 +3,12 @@
 use super::files::Archive;
 use super::sightings::Sightings;
 use crate::config::nat_records::{CollectorConfig, NatRecordsConfig};
+use core::sync::atomic::Ordering::Relaxed;
 use core::sync::atomic::{AtomicBool, AtomicU64};
 use tokio::sync::watch;
+
+/// How long the status reports lost records, so that an operator or a monitor sees them.
+const LOSS_SHOWN_MS: u64 = 3_600_000;
 
 /// The state of a node's records.
 #[derive(Debug)]
@@ -12,6 +16,8 @@ pub(crate) struct RecordsStatus {
     pub(crate) archive: Archive,
     pub(crate) written: AtomicU64,
     pub(crate) lost: AtomicU64,
+    /// The value of `round_ms` from which the last loss is no news.
+    loss_shown_until_ms: AtomicU64,
     pub(crate) gaps: AtomicU64,
     pub(crate) is_failing: AtomicBool,
     pub(crate) clock_jumps: AtomicU64,
@@ -52,6 +58,7 @@ impl RecordsStatus {
             archive: Archive::new(config, cluster, node),
             written: 0.into(),
             lost: 0.into(),
+            loss_shown_until_ms: 0.into(),
             gaps: 0.into(),
             is_failing: false.into(),
             clock_jumps: 0.into(),
@@ -60,5 +67,15 @@ impl RecordsStatus {
             sightings: Sightings::default(),
             collectors: config.collectors.iter().map(collector).collect(),
         }
+    }
+
+    /// Counts lost records. Those of a removed file are not among them.
+    pub(super) fn note_loss(&self, records: u64) {
+        self.lost.fetch_add(records, Relaxed);
+        self.loss_shown_until_ms.store(*self.round_ms.borrow() + LOSS_SHOWN_MS, Relaxed);
+    }
+
+    pub(crate) fn has_recent_loss(&self) -> bool {
+        *self.round_ms.borrow() < self.loss_shown_until_ms.load(Relaxed)
     }
 }

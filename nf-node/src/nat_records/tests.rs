@@ -275,8 +275,12 @@ fn lines_wait_for_a_full_disk_and_their_loss_is_counted_and_recorded() {
         assert_eq!((ask(3_000), ask(20_000)), (verdict, Verdict::Held));
         assert_eq!(status.lost.load(Relaxed) > 0, verdict == Verdict::Gap);
         assert!(!status.is_failing.load(Relaxed));
+        assert_eq!(status.has_recent_loss(), verdict == Verdict::Gap);
         fs::remove_file(&path).unwrap();
         assert!(!spool.write(&status, node.pages(25, vec![], true)), "its file is gone");
+        assert!(status.has_recent_loss());
+        status.round_ms.send_modify(|ms| *ms += 3_600_000);
+        assert!(!status.has_recent_loss());
     }
 }
 

@@ -164,7 +164,7 @@ impl Spool {
             _ => return true,
         };
         let records: u64 = self.pages.drain(..).map(|page| page.records).sum();
-        status.lost.fetch_add(records, Relaxed);
+        status.note_loss(records);
         tracing::error!(records, %directory, "NAT records are lost on this node: {why}");
         (self.done, self.end) = (0, None);
         false

@@ -96,6 +96,7 @@ impl Feature for NatRecords {
         let Some(records) = &self.records else { return };
         let failing = records.collectors.iter().filter(|it| it.is_failing.load(Relaxed));
         counts.add("nat_records_failing", records.is_failing.load(Relaxed).into());
+        counts.add("nat_records_lost", records.has_recent_loss().into());
         counts.add("nat_clock_differs", records.clock_differs.load(Relaxed).into());
         counts.add("nat_exports_failing", failing.count() as u64);
     }

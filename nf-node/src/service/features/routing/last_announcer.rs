@@ -12,7 +12,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Names the attachments where other members have BGP peers too, but only this node announces.
 pub(super) async fn obstacles(state: &NodeState) -> Vec<String> {
-    let Some(own) = state.routing().and_then(|it| super::answers::bgp(it)) else {
+    let Some(own) = state.routing().and_then(super::answers::bgp) else {
         return Vec::new();
     };
     let cluster = &state.cluster;
