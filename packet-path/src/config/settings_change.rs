@@ -232,6 +232,8 @@ fn first_domains(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) 
 
 /// The flows that other rules and sets apply to.
 const NEW_FLOWS: &str = "new flows, and open flows go on unless you also end the denied ones";
+/// `--and-open-flows` does not know the domains of open flows.
+const NEW_DOMAINS: &str = "new flows, and open flows keep their domain until `nearstate end`";
 
 fn sets(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
     let mut before: BTreeMap<_, _> = old.sets.iter().map(|set| (&set.name, set)).collect();
@@ -260,7 +262,8 @@ fn sets(old: &ChainConfig, new: &ChainConfig, lines: &mut Vec<String>) {
             Some(old) if old.elements == set.elements => "another download or timeout".to_owned(),
             Some(old) => count_changes(old.elements.iter(), set.elements.iter()),
         };
-        lines.push(format!("set {}: {change}; rules apply it to {NEW_FLOWS}", set.name));
+        let flows = if set.domains { NEW_DOMAINS } else { NEW_FLOWS };
+        lines.push(format!("set {}: {change}; rules apply it to {flows}", set.name));
     }
     lines.extend(before.keys().map(|name| format!("set {name}: removed")));
 }
@@ -499,7 +502,7 @@ fn backends(service: SocketAddr, old: &[WrittenBackend], new: &[WrittenBackend])
     if let count @ 1.. =
         changed(|old, new| *new != WrittenBackend { weight: new.weight, ..old.clone() })
     {
-        let keys = "`backup`, `check_port` or `max_connections`";
+        let keys = "`name`, `backup`, `check_port` or `max_connections`";
         lines.push(format!("backends of {service}: {count} with another {keys}"));
     }
     if gone > 0 {
