@@ -133,8 +133,8 @@ impl ClusterStatus {
             Subject::Tenants,
             format!("Several nodes are active on a VLAN of {}.", self.named_after("vlan_split:")?),
             "Hosts there may be cut off. Check that each node's port of the switch carries that \
-             VLAN; `nearstate neighbours --tenant NAME` shows the roles. Meanwhile, `nearstate drain \
-             NODE --withdraw` takes a node with such a port out.",
+             VLAN; `nearstate neighbours --tenant NAME` shows the roles. Meanwhile, `nearstate \
+             drain NODE --withdraw` takes a node with such a port out.",
         ))
     }
 

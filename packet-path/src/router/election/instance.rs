@@ -88,6 +88,8 @@ pub(super) struct Instance {
     unheard_hellos: u8,
     /// Whether the node has ever heard another one here, also before its link went down.
     has_met: bool,
+    /// Whether a hello has come since the last silence. A slow candidate is no lost active node.
+    has_heard_active: bool,
     damping: Damping,
 }
 
@@ -105,6 +107,7 @@ impl Default for Instance {
             last_host: None,
             unheard_hellos: 0,
             has_met: false,
+            has_heard_active: false,
             damping: Damping::default(),
         }
     }
@@ -254,6 +257,7 @@ impl Instance {
 
     fn on_active(&mut self, now: Time, active: Rank) {
         (self.term, self.has_predecessor) = (active.term.max(1), true);
+        self.has_heard_active = true;
         if active.merit >= self.facts.merit {
             self.back(now);
         } else if self.duty() != Duty::Candidate {
@@ -266,7 +270,9 @@ impl Instance {
         match self.state {
             State::Absent => self.due_at = NEVER,
             State::Backup { misses } if misses >= self.misses_max(now) => {
-                self.damping.note_election(now);
+                if core::mem::take(&mut self.has_heard_active) {
+                    self.damping.note_election(now);
+                }
                 self.has_lost_active = self.facts.has_polls;
                 self.stand(now, true);
             }

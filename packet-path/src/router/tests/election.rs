@@ -209,6 +209,23 @@ fn each_drawn_failure_moves_the_shared_address_at_most_once() {
 }
 
 #[test]
+fn a_series_of_short_pauses_stops_moving_the_shared_address_but_a_kill_still_does() {
+    let mut switch = Switch { nodes: (0..3).map(Node::new).collect(), ..Switch::default() };
+    switch.run_ms(2000);
+    let mut moves_by = |fault, time_ms| {
+        let active = switch.active();
+        switch.nodes[active].fault = Some(fault);
+        let moves = switch.run_ms(time_ms);
+        switch.nodes[active].fault = None;
+        switch.run_ms(1200);
+        moves
+    };
+    let moves = [220; 7].map(|time_ms| moves_by(Fault::Pause, time_ms));
+    assert_eq!([moves[0], moves[6]], [VLANS.len(), 0], "{moves:?}");
+    assert_eq!(moves_by(Fault::Kill, 1500), VLANS.len());
+}
+
+#[test]
 fn of_two_parted_nodes_only_the_one_that_hears_no_host_has_a_blocked_port() {
     for victim in 0..2 {
         let mut switch = Switch { nodes: (0..2).map(Node::new).collect(), ..Switch::default() };

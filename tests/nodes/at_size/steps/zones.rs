@@ -52,7 +52,8 @@ fn apply(site: &Site, moves: u16) {
     let rules = String::from_iter((0..ZONES).map(|zone| {
         let [own, next, denied] = [0, 1, 2].map(|step| name((zone + step) % ZONES));
         format!(
-            "'allow from zone {own} to zone {next} any', 'deny from zone {own} to zone {denied} any',"
+            "'allow from zone {own} to zone {next} any', \
+             'deny from zone {own} to zone {denied} any',"
         )
     }));
     let forwards = String::from_iter((0..FORWARDS).map(|it| {

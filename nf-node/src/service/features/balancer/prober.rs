@@ -211,7 +211,7 @@ async fn keep_probing(target: Target, order: Order, Board { findings, disputed }
         let _socket = if network == Network::Host { SOCKETS.acquire().await.ok() } else { None };
         let began = Instant::now();
         let probed = probe(&network, to, &check).await;
-        // A timeout that comes late shows a busy thread or host, and says nothing about the backend.
+        // A late timeout shows a busy thread or host, and says nothing about the backend.
         let is_late =
             began.elapsed() > Duration::from_millis(u64::from(check.timeout_ms) + LATE_MS);
         if is_late && probed == Err(ProbeFailure::Timeout) {

@@ -25,7 +25,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Pause after a node of release 0.1.0 has refused the question.
 const OLD_NODE_PAUSE: Duration = Duration::from_secs(2);
 
-/// Gets the records before a node takes packets, so that it knows blocked clients and dead backends.
+/// Gets the records before a node takes packets, for the blocked clients and dead backends.
 ///
 /// The node goes on without them if no replica answers, because all nodes may be starting.
 #[expect(clippy::disallowed_methods, reason = "the edge: limits the wait")]
