@@ -28,7 +28,6 @@ const OLD_NODE_PAUSE: Duration = Duration::from_secs(2);
 /// Gets the records before a node takes packets, for the blocked clients and dead backends.
 ///
 /// The node goes on without them if no replica answers, because all nodes may be starting.
-#[expect(clippy::disallowed_methods, reason = "the edge: limits the wait")]
 pub(crate) async fn first_records(me: NodeId, store: &Arc<Store>, view: &SystemView) {
     if view.settings().level < RECORDS_LEVEL {
         return;
