@@ -30,6 +30,7 @@ const ONCE_BROKEN: &[(Profile, u64, &str)] = &[
     (Profile::Registers, 3509, "a one-sided read ended before the change that it found"),
     (Profile::Registers, 3668, "the same, beside a read at a follower"),
     (Profile::Registers, 5791, "what a cut way had held came before it was sent"),
+    (Profile::Registers, 10_020, "the check took voters under a steady load for late ones"),
 ];
 
 fn options(profile: Profile) -> Options {

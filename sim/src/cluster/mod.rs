@@ -15,6 +15,7 @@ mod orchestration;
 mod phases;
 mod placement_changes;
 mod questions;
+mod recovery;
 mod replica_counts;
 mod scripted;
 mod settings_changes;
@@ -29,7 +30,7 @@ use crate::evidence::follower_checks::{FollowerChecks, FollowerHits};
 use crate::evidence::{self, Contents, History, SHARDS, Violation};
 use crate::functions::{Coverage, Play};
 use crate::log::{self, Line};
-use crate::processes::maps::{self, Maps};
+use crate::processes::maps::Maps;
 use crate::processes::orchestrator::SimulatedOrchestrator;
 use crate::processes::process::Process;
 use crate::processes::settings_log::SettingsLog;
@@ -39,14 +40,13 @@ use crate::processes::startup::{Origin, REPLICAS};
 use crate::traffic::packet_settings::PacketSettings;
 use crate::traffic::streams::Streams;
 use crate::traffic::test_flows::{TestFlows, Topology, Turn};
-use crate::words;
 use crate::world::faults::{Counts, HoldUps, Kind, Scenario, draw_rate};
 use crate::world::network::{HostId, Link, Network, Traffic};
 use crate::{Options, Profile};
 use core::fmt;
 pub(crate) use edge::EdgePlay;
 pub use follower_faults::Followers;
-use nearstate_placement::{Map, ShardPlacement};
+use nearstate_placement::Map;
 use nearstate_store::consensus::{Role, ShardStatus};
 use nearstate_store::link::rdma::soft_network::SoftNetwork;
 use nearstate_store::{LogIndex, NodeId, ShardId, Term, Time};
@@ -205,7 +205,7 @@ pub(crate) struct Cluster {
     faulty_ns: u64,
     recovered_ns: u64,
     pub(crate) broken: Vec<Violation>,
-    /// Last term and applied index of each process in each shard.
+    /// Term and applied index of each process in each shard, at the last step.
     progress: BTreeMap<(u64, ShardId), (Term, Option<LogIndex>)>,
 }
 
@@ -475,7 +475,6 @@ impl Cluster {
         self.restart_ended_processes();
         self.pause_an_owner();
         self.run_orchestrators();
-        self.check_progress();
         self.back_up();
         self.load_new_nodes();
         self.move_slots();
@@ -487,6 +486,7 @@ impl Cluster {
         self.run_edge();
         self.change_tenants();
         self.phase = self.go_on();
+        self.check_progress();
         self.check_followers();
         self.check_operator_properties();
         self.go_on_with_upgrade();
@@ -522,76 +522,5 @@ impl Cluster {
         processes
             .filter(|process| process.has_started() && !process.is_used())
             .for_each(Process::load);
-    }
-
-    /// R3: a shard's term and applied index never fall in a running process.
-    fn check_progress(&mut self) {
-        for (_, process) in self.simulation.processes() {
-            for status in all_shards().filter_map(|shard| process.status(shard)) {
-                let key = (process.number, status.shard);
-                let now = (status.term, status.applied);
-                let (term, applied) = self.progress.insert(key, now).unwrap_or_default();
-                if term > now.0 || applied > now.1 {
-                    let text = format!(
-                        "{} was at {term}, {applied}: {status}",
-                        process.node(),
-                        applied = words::optional(applied),
-                        status = words::status(&status)
-                    );
-                    self.broken.push(Violation { property: "R3", text });
-                }
-            }
-        }
-    }
-
-    /// Describes what the cluster lacks compared to the wanted state; `None` if it is complete.
-    fn missing(&self) -> Option<String> {
-        let map = self.map();
-        let processes =
-            self.simulation.processes().filter(|(host, _)| !self.is_visitor(*host)).count();
-        let alive = map.alive().count();
-        if [alive, processes] != [usize::from(self.wanted_nodes); 2] {
-            let wanted_nodes = self.wanted_nodes;
-            return Some(format!(
-                "{alive} members in {processes} processes, {wanted_nodes} are wanted"
-            ));
-        }
-        if self.phase != Phase::Forms
-            && let Some(missing) = self.missing_in_upgrade().or_else(|| self.missing_in_settings())
-        {
-            return Some(missing);
-        }
-        let missed =
-            maps::flaw(&map, self.wanted_replicas.into()).or_else(|| self.missing_in_placement());
-        let missed = missed.or_else(|| self.missing_address()).or_else(|| self.missing_in_edge());
-        missed.or_else(|| map.shards.iter().find_map(|placement| self.missing_in_shard(placement)))
-    }
-
-    /// Describes how a shard's group differs from the map.
-    fn missing_in_shard(&self, placement: &ShardPlacement) -> Option<String> {
-        let shard = placement.shard;
-        let Some(status) = self.leader(shard) else {
-            return Some(format!("{shard} has no leader"));
-        };
-        let has_all = |voter: &&NodeId| {
-            let process = self.process_of(**voter);
-            let applied = process.and_then(|process| process.status(shard)).and_then(|s| s.applied);
-            applied.is_some() && applied >= status.applied
-        };
-        let mut voters = status.voters.clone();
-        voters.sort_unstable();
-        let is_settled = voters == placement.replicas
-            && status.learners.is_empty()
-            && !status.changing
-            && placement.owner == status.leader.map(|leader| (leader, status.term));
-        if !is_settled {
-            return Some(format!(
-                "the group differs from the map: {status}; the map has {}",
-                words::list(&placement.replicas),
-                status = words::status(&status)
-            ));
-        }
-        let behind = voters.iter().find(|voter| !has_all(voter));
-        behind.map(|voter| format!("{voter} is behind in {shard}"))
     }
 }
