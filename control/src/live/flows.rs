@@ -66,6 +66,10 @@ pub struct LiveFlow {
     pub backend: Option<SocketAddr>,
     /// `opening`, `established`, `closing` or `reset` for a TCP connection, otherwise `open`.
     pub state: String,
+    /// Whether a firewall has seen only the SYN.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub is_unanswered: bool,
     /// Packets so far, up to 8 s late. A mapping counts only those from the inside.
     pub packets: u64,
     /// Bytes of these packets.
@@ -85,6 +89,7 @@ impl LiveFlow {
             external: record.external,
             backend: record.backend,
             state: record.state.into_owned(),
+            is_unanswered: record.is_unanswered,
             packets: record.packets,
             bytes: record.bytes,
         }

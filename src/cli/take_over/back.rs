@@ -31,8 +31,11 @@ fn forwarded(forward: &StaticConfig, protocol: u8, host: SocketAddr) -> Option<S
 /// Returns what conntrack needs for an open flow. Several forwards to its host give several.
 fn entries_of(flow: &LiveFlow, forwards: &[StaticConfig]) -> Vec<TrackedFlow> {
     let LiveFlow { protocol, source, .. } = *flow;
+    // Conntrack would keep an unanswered SYN for hours, such as one that a balancer has since sent
+    // to another backend. Its client repeats it.
     let is_copied = matches!(protocol, TCP | UDP)
         && matches!(&*flow.state, "open" | "opening" | "established")
+        && !flow.is_unanswered
         && flow.backend.is_none();
     let Some(destination) = flow.destination.filter(|_| is_copied) else { return Vec::new() };
     let is_outbound = flow.side == "inside";

@@ -65,7 +65,7 @@ fn the_walk_of_the_manual_leads_to_a_ping_that_survives_a_killed_node() {
 
 /// Runs a function of `moves.sh`, which has the hosts and the checks.
 fn play(story: &str) {
-    if can_use(&["unshare", "timeout", "nft", "python3"]) {
+    if can_use(&["unshare", "timeout", "nft", "conntrack", "python3"]) {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/network/walk/moves.sh");
         let said = in_sandbox(&format!("exec bash '{script}' {story}"));
         assert!(said.ends_with("passed\n"), "{said}");

@@ -95,6 +95,13 @@ all_answer() {
   done
 }
 
+# call_in_vain PORT: leaves the cluster with a SYN that has no answer.
+call_in_vain() {
+  on server "nft 'table inet silent { chain in { type filter hook input priority 0; tcp dport $1 drop; }; }'"
+  on client "timeout 1 bash -c '</dev/tcp/192.0.2.1/$1'" || test $? = 124
+  on n1 "nearstate watch flows --once dport=$1" | grep opening
+}
+
 from_nftables() {
   before_take_over 10000
   on n1 'nearstate rule add wrong deny out tcp port 7000 position=1'
@@ -102,8 +109,10 @@ from_nftables() {
   on n1 'nearstate config undo'
   on old "$(block take-over 3)"
   for step in 4 5 4; do
+    test $step = 4 || call_in_vain 7009
     on old "$(block take-over $step)" | tee said
     test $step = 5 || grep -Eq '^([0-9]+) of \1 held' said
+    test -z "$(on old 'conntrack -L -p tcp --dport 7009')"
     all_answer
   done
   ip link delete old-eth1

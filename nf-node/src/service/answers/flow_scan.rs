@@ -137,7 +137,9 @@ impl FlowScan {
         let (source, other) = if flow.opened_by_high { (high, low) } else { (low, high) };
         let inside = flow.opened_from == Side::Inside;
         let state = firewall_state(flow.state).into();
-        let mut listed = FlowRecord { inside, state, ..record(found, source, Some(other)) };
+        let is_unanswered = matches!(flow.state, FlowState::Tcp(TcpState::SynSent));
+        let mut listed =
+            FlowRecord { inside, state, is_unanswered, ..record(found, source, Some(other)) };
         let tenant = found.key.tenant();
         let protocol = found.key.protocol();
         // The values of mappings and of balanced flows begin with the other endpoint.
@@ -229,6 +231,7 @@ fn record(found: &ScannedEntry, source: Endpoint, destination: Option<Endpoint>)
         external: None,
         backend: None,
         state: "open".into(),
+        is_unanswered: false,
         packets,
         bytes,
     }
@@ -337,6 +340,16 @@ mod tests {
     fn only_flow(scan: &FlowScan) -> FlowRecord {
         let [flow] = scan.list(10, || true).flows.try_into().unwrap();
         flow
+    }
+
+    #[test]
+    fn only_a_syn_without_an_answer_is_unanswered() {
+        let (key, value) = firewall(Endpoint::v4([10, 0, 0, 1], 4000), WEB, Side::Inside, 0);
+        let unanswered = [TcpState::SynSent, TcpState::SynReceived].map(|state| {
+            let flow = Flow { state: FlowState::Tcp(state), ..Flow::decode(&value).unwrap() };
+            only_flow(&scan(&[(key, flow.encode())], NAT, "")).is_unanswered
+        });
+        assert_eq!(unanswered, [true, false]);
     }
 
     #[test]

@@ -294,6 +294,10 @@ pub struct FlowRecord {
     pub backend: Option<SocketAddr>,
     /// `opening`, `established`, `closing` or `reset` for a TCP connection, otherwise `open`.
     pub state: Cow<'static, str>,
+    /// Whether a firewall has seen only the SYN.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_unanswered: bool,
     /// Packets so far.
     pub packets: u64,
     /// Their bytes.
@@ -445,6 +449,7 @@ mod tests {
             external: Some(end),
             backend: Some(end),
             state: "established".into(),
+            is_unanswered: true,
             packets: u64::MAX,
             bytes: u64::MAX,
         };
