@@ -70,7 +70,7 @@ pub(in crate::cli) struct InitArgs {
     /// The number of hosts, with this one
     #[arg(long, value_name = "N", default_value = "3", value_parser = 1..=64)]
     hosts: i64,
-    /// The flows that the tables have room for; each takes 1 KB on every host
+    /// The flows that the tables have room for; each takes 1 to 2 KB on every host
     #[arg(long, value_name = "N", default_value = "250000")]
     flows: u32,
     /// The hosts run other busy programs: use one packet thread, and a lease of 400 ms, not 40
@@ -114,16 +114,18 @@ pub(in crate::cli) async fn run(args: &InitArgs) -> CommandResult {
     let settings = given.map_or_else(|| args.first_settings(kind, &network), Ok)?;
     let names = Vec::from_iter(network.links().map(|it| wire(it).0));
     let address = args.listen.map_or_else(|| own_address(&links, &names), Ok)?;
+    let chain = ClusterDocument::parse(&settings)?.chain;
     let founder = Founder {
         cluster: &args.cluster,
         name: &args.name,
         address,
         nodes: args.hosts as u16,
         flows: args.flows,
+        chain: &chain,
         is_silent: args.silent,
         shares_processors: args.shared_processors,
     };
-    let router = network.text(port_kind(&links, &names), &ClusterDocument::parse(&settings)?.chain);
+    let router = network.text(port_kind(&links, &names), &chain);
     ClusterKey::create(&installation.key)?;
     files.0.push(installation.key.clone());
     let remark =

@@ -10,6 +10,7 @@ use nearstate_nf_node::config::node::{NodeConfig, PortConfig};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -207,7 +208,7 @@ impl Installation {
     fn spawn(&self, log: &Path) -> Fallible<Child> {
         std::os::unix::fs::DirBuilderExt::mode(fs::DirBuilder::new().recursive(true), 0o700)
             .create(&self.state)?;
-        let log = File::options().create(true).append(true).open(log)?;
+        let log = File::options().create(true).append(true).mode(0o600).open(log)?;
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["node", "--config"]).arg(&self.config).process_group(0);
         Ok(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?)

@@ -35,6 +35,7 @@ pub(super) struct Founder<'a> {
     pub(super) address: IpAddr,
     pub(super) nodes: u16,
     pub(super) flows: u32,
+    pub(super) chain: &'a ChainConfig,
     pub(super) is_silent: bool,
     pub(super) shares_processors: bool,
 }
@@ -50,14 +51,22 @@ pub(super) fn wire(link: &Link) -> (&str, Option<u16>) {
     tagged.unwrap_or((&link.name, None))
 }
 
+/// Returns the entries for one flow: those of a firewall with a NAT, or more with source NAT.
+fn entries_of_flow(chain: &ChainConfig) -> u64 {
+    if chain.services().iter().all(|it| it.source_nat.is_empty()) {
+        return 3;
+    }
+    4 + u64::from(chain.function_names().contains(&"firewall"))
+}
+
 impl Founder<'_> {
     pub(super) fn text(&self, files: &Installation) -> String {
         let Self { address, nodes, flows, .. } = *self;
         let [cluster, name] = [self.cluster, self.name].map(quoted);
         let [listen, api] = [NODE_PORT, API_PORT].map(|it| quoted(SocketAddr::new(address, it)));
         let [key, state] = [&files.key, &files.state].map(|it| quoted(it.display()));
-        // A flow has up to three entries, and the shards differ by less than a fifth.
-        let capacity = u64::from(flows) * 3 * 6 / 5 / u64::from(nodes);
+        // The shards differ by less than a fifth.
+        let capacity = u64::from(flows) * entries_of_flow(self.chain) * 6 / 5 / u64::from(nodes);
         let timing = if self.shares_processors { SHARED_PROCESSORS } else { "" };
         let silent = if self.is_silent {
             "# The nodes forward nothing until `nearstate take-over`.\nsilent = true\n"
@@ -203,5 +212,26 @@ check = {{ kind = "tcp" }}
             list(source),
             String::from_iter((1..).zip(backends).map(backend))
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nearstate_nf_node::config::cluster_document::ClusterDocument;
+
+    #[test]
+    fn tables_have_room_for_the_entries_of_source_nat() {
+        let entries = |functions: &str, source_nat: &str| {
+            let text = format!(
+                "[chain]\nfunctions = [{functions}]\n[[chain.load_balancer.service]]\n\
+                 protocol = 'tcp'\naddress = '10.0.0.80:80'\nsource_nat = [{source_nat}]\n\
+                 backends = [{{ endpoint = '10.0.0.21:80' }}]"
+            );
+            entries_of_flow(&ClusterDocument::parse(&text).unwrap().chain)
+        };
+        assert_eq!(entries("'firewall', 'load-balancer'", ""), 3);
+        assert_eq!(entries("'load-balancer'", "'10.0.0.81'"), 4);
+        assert_eq!(entries("'firewall', 'load-balancer'", "'10.0.0.81'"), 5);
     }
 }
