@@ -83,7 +83,9 @@ async fn serve(
         router.clone().oneshot(request)
     });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
+    http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
+    // The buffer alone admits a longer head that arrives at once.
+    http.max_buf_size(HEAD_BYTES_MAX).max_header_size(HEAD_BYTES_MAX);
     match http.serve_connection(TokioIo::new(stream), service).await {
         Err(error) if error.is_timeout() => Some(Limit::HeadTime),
         Err(error) if error.is_parse_too_large() => Some(Limit::HeadBytes),

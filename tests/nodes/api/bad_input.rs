@@ -42,9 +42,11 @@ fn each_bad_request_gets_a_clear_answer() {
     client.exchange(&huge[..huge.len() - (5 << 20)]).unwrap().assert_problem(413, "at most");
     let long_head = format!("GET /v1/status HTTP/1.1\r\nA: {}", "a".repeat(40 << 10));
     assert_eq!(client.exchange(long_head.as_bytes()).unwrap().status, 431);
+    let whole_head = format!("{}\r\n\r\n", &long_head[..33 << 10]);
+    assert_eq!(client.exchange(whole_head.as_bytes()).unwrap().status, 431);
     assert_eq!(client.exchange(b"\x16\x03\x01 no HTTP\r\n\r\n").unwrap().status, 400);
 
-    let reached = json!({"body-bytes": 1, "head-bytes": 1, "nesting": 1});
+    let reached = json!({"body-bytes": 1, "head-bytes": 2, "nesting": 1});
     eventually(|| (client.get("/v1/server")["limits_reached"] == reached).then_some(()));
     assert_eq!(client.get("/v1/settings")["version"], 1);
     Sender::new(&node).external_of(Endpoint::v4([10, 0, 0, 7], 5000));
