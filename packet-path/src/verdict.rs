@@ -125,7 +125,7 @@ drop_reasons! {
     IcmpType = "icmp-type",
     /// A rule denies the packet.
     RuleDenied = "rule-denied",
-    /// The packet comes from outside, and no known flow or rule allows it.
+    /// The packet comes from outside or another zone, and no known flow or rule allows it.
     NoState = "no-state",
     /// The beginning of this TCP connection was not seen.
     TcpMidstream = "tcp-midstream",

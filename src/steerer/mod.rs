@@ -283,7 +283,8 @@ pub(crate) async fn run(
 }
 
 fn announce_map(map: &Map) {
-    println!("steering by map {} to {} members", map.epoch, map.alive().count());
+    let members = nearstate_text::counted(map.alive().count(), "member");
+    println!("steering by map {} to {members}", map.epoch);
 }
 
 fn announce(rules: &Rules) {

@@ -87,11 +87,15 @@ fn rules_change_at_all_nodes_and_open_flows_go_on() {
     }
     let (_, again) = nodes[2].json(&format!("config apply {name}"));
     assert_eq!((&again["applied"], &again["version"]), (&false.into(), &2.into()));
+    let warning =
+        || String::from_utf8(nodes[2].run(&format!("config diff {name}")).stderr).unwrap();
+    assert!(!warning().contains("would refuse"), "{}", warning());
     // This file was made from version 1, and another operator has applied version 2 meanwhile.
     let text = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, text.replace("port 443", "port 444")).unwrap();
     let late = refusal(&nodes[2], &format!("config apply {name}"));
     assert!(late.contains("to version 2"), "{late}");
+    assert!(warning().contains("would refuse"), "{}", warning());
 
     // A node that was away decides by the newest version.
     let mut last = nodes.pop().unwrap();

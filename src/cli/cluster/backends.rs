@@ -18,8 +18,8 @@ const DRAIN_PAUSE: Duration = Duration::from_millis(500);
 /// The options of `nearstate backends`.
 #[derive(Debug, Args)]
 #[command(after_help = "A backend with the weight 0 drains: it keeps its connections, and gets \
-    no new ones. Exit code 1 if a listed service has no backend that is up and has a weight, or if \
-    the owner of a shard does not answer.")]
+    no new ones. Exit code 1 if the owner of a shard does not answer. Without --wait-drained, also \
+    if a listed service has no backend that is up and has a weight.")]
 pub(in crate::cli) struct BackendsArgs {
     /// Show only the services or backends with this IP, IP:PORT or name
     #[arg(value_parser = selection)]

@@ -333,7 +333,9 @@ async fn diff(FileArgs { query, file }: &FileArgs) -> CommandResult {
     let client = query.client()?;
     let document = read_document(file)?;
     let diff = client.diff_settings(&document).await?;
-    if let Some(made_from) = document.made_from().filter(|_| diff.is_outdated) {
+    // `apply` accepts the text that is in force, whichever version it was made from.
+    let is_refused = diff.is_outdated && diff.in_force != document.text();
+    if let Some(made_from) = document.made_from().filter(|_| is_refused) {
         let other = if made_from == diff.version { "another " } else { "" };
         eprintln!(
             "warning: the file was made from version {made_from}, and {other}version {} is in \
