@@ -30,7 +30,6 @@ pub mod stopped;
 pub mod store_half;
 mod tenants;
 
-use crate::chain::Chain;
 use crate::config::node::{NodeConfig, PortConfig};
 use crate::port::interface::InterfaceError;
 use crate::router::{Router, RouterSettings};
@@ -67,7 +66,7 @@ pub use messages::{
 pub use metrics::problems::{Judge, ProblemLabels, set_judge};
 use nearstate_store::{ClusterKey, NodeId};
 use node::run_node;
-use packet_parts::{MTU_DEFAULT, early_slots};
+use packet_parts::{MTU_DEFAULT, chain_to_check};
 #[doc(hidden)]
 pub use standalone as alone;
 pub use state::chain_steering::{ChainSteering, UnusableSettings};
@@ -115,7 +114,7 @@ pub fn check(config: &NodeConfig) -> Result<(), NodeError> {
     let external = if config.chain.is_of_cluster() {
         Vec::new()
     } else {
-        Chain::new(&config.chain, early_slots(config))?.external_addresses()
+        chain_to_check(config)?.external_addresses()
     };
     if let Some(router) = &config.router {
         let NodeConfig { cluster, name: node, .. } = config;

@@ -4,6 +4,7 @@ use super::{NodeError, routing};
 use crate::chain::Chain;
 use crate::config::node::{NodeConfig, Start};
 use crate::config::router::side_name;
+use crate::functions::balancer::maglev::{TABLE_SIZE, is_usable_size};
 use crate::functions::nat::pcp::PcpServer;
 use crate::port::Port;
 use crate::router::{Router, RouterSettings};
@@ -47,6 +48,17 @@ pub(super) fn make_chain(config: &NodeConfig) -> Result<Chain, NodeError> {
     Ok(Chain::new(&config.chain, early_slots(config))?)
 }
 
+/// Builds a chain that has the faults and addresses of the configured one, and takes no packets.
+pub(super) fn chain_to_check(config: &NodeConfig) -> Result<Chain, NodeError> {
+    let mut chain = config.chain.clone();
+    // Filling the largest tables takes seconds, and finds no fault that smaller ones do not.
+    if let Some(balancer) = chain.load_balancer.as_mut().filter(|it| is_usable_size(it.table_size))
+    {
+        balancer.table_size = balancer.table_size.min(TABLE_SIZE);
+    }
+    Ok(Chain::new(&chain, early_slots(config))?)
+}
+
 /// Checks the chain of the configuration before the node has an id. A joining node may have none.
 pub(super) fn early_chain(config: &NodeConfig) -> Result<Option<Chain>, NodeError> {
     if config.chain.is_of_cluster() { Ok(None) } else { make_chain(config).map(Some) }
@@ -71,7 +83,7 @@ pub(super) fn first_chain(
 
 /// Returns the number of slots that is known before the node has a map. It is enough to check the
 /// chain.
-pub(super) fn early_slots(config: &NodeConfig) -> u32 {
+fn early_slots(config: &NodeConfig) -> u32 {
     match config.start {
         Start::Form { slots, .. } => slots,
         Start::Join { .. } => 2,
@@ -124,4 +136,37 @@ pub(super) fn make_router(
         );
     }
     Ok(Some(made))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_check_judges_the_configured_size_of_the_tables() {
+        for (size, is_usable) in
+            [(1008, false), (1009, true), (1_000_003, true), (1_000_033, false)]
+        {
+            let config = NodeConfig::parse(&format!(
+                r#"
+                cluster = "test"
+                name = "n1"
+                listen = "127.0.0.1:7001"
+                directory = "/run/test"
+                start = {{ form = {{ shards = 3 }} }}
+                port = {{ kind = "shm", path = "/run/test/n1.ring" }}
+                [chain]
+                functions = ["load-balancer"]
+                [chain.load_balancer]
+                table_size = {size}
+                [[chain.load_balancer.service]]
+                protocol = "tcp"
+                address = "203.0.113.1:443"
+                backends = [{{ endpoint = "10.0.0.1:443" }}]
+                "#
+            ));
+            let fault = chain_to_check(&config.unwrap()).err().map(|it| it.to_string());
+            assert_eq!(fault.is_none(), is_usable, "{size}: {fault:?}");
+        }
+    }
 }
