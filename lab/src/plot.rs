@@ -6,6 +6,10 @@ use plotters::coord::ranged1d::{AsRangedCoord, ValueFormatter};
 use plotters::prelude::*;
 
 const SIZE: (u32, u32) = (900, 480);
+// About the size of a legend: its margins with the sample of a line, a letter, and a row.
+const LEGEND_MARGINS_PX: i32 = 60;
+const LETTER_PX: i32 = 6;
+const LEGEND_ROW_PX: i32 = 16;
 /// Colours of the lines. They also differ for the colour-blind, and on inverted screens.
 const COLOURS: [RGBColor; 10] = [
     RGBColor(213, 94, 0),
@@ -69,11 +73,33 @@ impl Plot {
         svg
     }
 
-    /// Returns the upper corner that the lines leave free.
-    fn legend_position(&self) -> SeriesLabelPosition {
-        let ends = self.lines.iter().filter_map(|line| line.points.first().zip(line.points.last()));
-        let rise: f64 = ends.map(|(first, last)| last.1 - first.1).sum();
-        if rise > 0.0 { SeriesLabelPosition::UpperLeft } else { SeriesLabelPosition::UpperRight }
+    /// Returns the corner in which the legend covers the least of the lines. `place_of` gives the
+    /// pixel of a point, counted from the upper left corner of an area of this `size`.
+    fn legend_position(
+        &self,
+        size: (u32, u32),
+        place_of: impl Fn(&(f64, f64)) -> (i32, i32),
+    ) -> SeriesLabelPosition {
+        let letters = self.lines.iter().map(|line| line.name.len()).max().unwrap_or(0) as i32;
+        let width = LEGEND_MARGINS_PX + letters * LETTER_PX;
+        let height = (self.lines.len() as i32 + 1) * LEGEND_ROW_PX;
+        let left = 0..width;
+        let right = size.0 as i32 - width..size.0 as i32;
+        let upper = 0..height;
+        let lower = size.1 as i32 - height..size.1 as i32;
+        let corners = [
+            (SeriesLabelPosition::UpperRight, &right, &upper),
+            (SeriesLabelPosition::UpperLeft, &left, &upper),
+            (SeriesLabelPosition::LowerRight, &right, &lower),
+            (SeriesLabelPosition::LowerLeft, &left, &lower),
+        ];
+        let segments = self.lines.iter().flat_map(|line| line.points.windows(2));
+        let drawn: Vec<_> =
+            segments.flat_map(|ends| pixels(place_of(&ends[0]), place_of(&ends[1]))).collect();
+        let best = corners.into_iter().min_by_key(|(_, columns, rows)| {
+            drawn.iter().filter(|(x, y)| columns.contains(x) && rows.contains(y)).count()
+        });
+        best.expect("there are four corners").0
     }
 
     fn draw_on<B: DrawingBackend, Y>(
@@ -101,15 +127,44 @@ impl Plot {
                 PathElement::new([(x, y), (x + 16, y)], colour.stroke_width(2))
             });
         }
+        let inner = chart.plotting_area();
+        let origin = inner.get_base_pixel();
+        let position = self.legend_position(inner.dim_in_pixel(), |point| {
+            let (x, y) = inner.map_coordinate(point);
+            (x - origin.0, y - origin.1)
+        });
         let mut legend = chart.configure_series_labels();
-        legend.position(self.legend_position()).background_style(WHITE.mix(0.8)).draw()?;
+        legend.position(position).background_style(WHITE.mix(0.8)).draw()?;
         area.present()
     }
+}
+
+/// Returns the pixels of a straight line.
+fn pixels(from: (i32, i32), to: (i32, i32)) -> impl Iterator<Item = (i32, i32)> {
+    let across = to.0 - from.0;
+    let down = to.1 - from.1;
+    let steps = across.abs().max(down.abs());
+    (0..steps).map(move |step| (from.0 + across * step / steps, from.1 + down * step / steps))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_legend_is_in_a_corner_that_the_lines_leave_free() {
+        let corner = |points: &[(f64, f64)]| {
+            let lines = vec![Line { name: "a line".to_owned(), points: points.to_vec() }];
+            let plot = Plot { title: String::new(), axes: ["x", "y"], lines };
+            plot.legend_position((800, 400), |(x, y)| (*x as i32, 400 - *y as i32))
+        };
+        let rises = corner(&[(0.0, 0.0), (800.0, 400.0)]);
+        assert!(matches!(rises, SeriesLabelPosition::UpperLeft));
+        let falls = corner(&[(0.0, 400.0), (800.0, 0.0)]);
+        assert!(matches!(falls, SeriesLabelPosition::UpperRight));
+        let rises_at_once = corner(&[(0.0, 0.0), (10.0, 390.0), (800.0, 400.0)]);
+        assert!(matches!(rises_at_once, SeriesLabelPosition::LowerRight));
+    }
 
     #[test]
     fn every_line_is_in_the_picture_with_its_name() {
