@@ -1,9 +1,9 @@
 //! `nearstate sim`: simulates whole clusters, each in one thread from one seed, and reports broken
 //! promises.
 
-use super::CommandResult;
 use super::node::start_log;
-use clap::builder::{PossibleValue, PossibleValuesParser};
+use super::{CommandResult, HAS_LAB};
+use clap::builder::{PossibleValue, PossibleValuesParser, ValueParser};
 use clap::{Args, ValueEnum, ValueHint};
 use core::ops::Range;
 use nearstate_lab::{Totals, open_recording, simulate_each};
@@ -86,9 +86,13 @@ pub(super) struct SimArgs {
     trace: bool,
 }
 
-fn function_names() -> PossibleValuesParser {
+fn function_names() -> ValueParser {
+    // The list of scenarios would link their code into the container image.
+    if !HAS_LAB {
+        return ValueParser::string();
+    }
     let names = FunctionScenario::all().iter().map(FunctionScenario::name);
-    PossibleValuesParser::new(names.chain(["all"]))
+    PossibleValuesParser::new(names.chain(["all"])).into()
 }
 
 impl SimArgs {
