@@ -35,6 +35,10 @@ use super::system_under_test::System;
 use bgp::table::Session;
 use std::path::PathBuf;
 
+/// Linux's own default. Hosts may prefer BBR, which spends processor time on its pacing timers.
+/// After an outage BBR may also hold back the next bytes for many seconds, although none is lost.
+const CONGESTION_CONTROL: &str = "cubic";
+
 /// The experiments, by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[non_exhaustive]

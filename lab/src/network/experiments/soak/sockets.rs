@@ -2,8 +2,9 @@
 
 use crate::network::address_plan::Host;
 use crate::network::error::LabError;
+use crate::network::experiments::CONGESTION_CONTROL;
 use crate::network::namespaces::Lab;
-use rustix::net::sockopt::{Timeout, set_socket_reuseaddr, set_socket_timeout};
+use rustix::net::sockopt::{Timeout, set_socket_reuseaddr, set_socket_timeout, set_tcp_congestion};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with};
 use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
@@ -32,6 +33,7 @@ impl Path {
     pub(super) fn listen(&self, lab: &Lab) -> Result<TcpListener, LabError> {
         lab.at(self.to, || {
             let listener = TcpListener::bind(self.server())?;
+            set_tcp_congestion(&listener, CONGESTION_CONTROL)?;
             listener.set_nonblocking(true).map(|()| listener)
         })
     }
@@ -48,6 +50,7 @@ impl Path {
         lab.at(self.from, || {
             let socket = socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
             set_socket_reuseaddr(&socket, true)?;
+            set_tcp_congestion(&socket, CONGESTION_CONTROL)?;
             // Linux applies this timeout to the handshake too.
             set_socket_timeout(&socket, Timeout::Send, Some(timeout))?;
             bind(&socket, &source)?;

@@ -6,6 +6,7 @@
 use super::meter::{self, Reading};
 use super::route::Route;
 use crate::network::error::LabError;
+use crate::network::experiments::CONGESTION_CONTROL;
 use crate::network::namespaces::Lab;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Mode, OFlags, openat, sendfile};
@@ -25,8 +26,6 @@ pub(super) const DOWNLOADS: u16 = 4;
 const FILE_BYTES: usize = 2 << 20;
 /// Most bytes that one call discards.
 const DISCARD_BYTES: usize = 4 * FILE_BYTES;
-/// Linux's own default. Hosts may prefer BBR, which spends processor time on its pacing timers.
-const CONGESTION_CONTROL: &str = "cubic";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait of a download before it checks for the end of the measurement.
 const WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };

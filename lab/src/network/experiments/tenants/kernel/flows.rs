@@ -3,6 +3,7 @@
 use super::super::{TIMEOUT, failed, late};
 use super::network::{HOST, Host, Network, SERVER, Site};
 use crate::network::error::LabError;
+use crate::network::experiments::CONGESTION_CONTROL;
 use nearstate_sim::dice::Dice;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::{set_socket_linger, set_socket_reuseaddr, set_tcp_congestion};
@@ -60,7 +61,7 @@ impl Download {
         let listener = network.server.open(|| {
             let listener = TcpListener::bind(SERVICE)?;
             // Hosts may prefer BBR, which spends processor time on its pacing timers.
-            set_tcp_congestion(&listener, "cubic")?;
+            set_tcp_congestion(&listener, CONGESTION_CONTROL)?;
             Ok(listener)
         })?;
         let client = host.space.open(|| {
