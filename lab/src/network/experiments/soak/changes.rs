@@ -41,30 +41,40 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct Change {
     pub(super) name: &'static str,
-    /// Whether the change waits for failed nodes, so that it cannot happen during a fault.
-    pub(super) needs_all_nodes: bool,
+    pub(super) waits_for: WaitsFor,
     /// Gets the runner with the variant after the change.
     pub(super) run: Action,
+}
+
+/// What the commands of a change wait for. That decides which faults the change may meet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WaitsFor {
+    /// Only the store.
+    Store,
+    /// Each running node, which saves the cluster's new settings before it uses them.
+    SavedSettings,
+    /// Failed nodes too.
+    AllNodes,
 }
 
 /// Does something to the lab, and returns its line of the timeline.
 pub(super) type Action = fn(&mut Runner<'_>, Target) -> Result<String, LabError>;
 
 pub(super) const CHANGES: &[Change] = &[
-    Change { name: "rule", needs_all_nodes: false, run: change_rule },
-    Change { name: "set", needs_all_nodes: false, run: change_set },
-    Change { name: "forward", needs_all_nodes: false, run: change_forward },
-    Change { name: "backends", needs_all_nodes: false, run: apply_settings },
-    Change { name: "addresses", needs_all_nodes: true, run: apply_settings },
-    Change { name: "tenants", needs_all_nodes: false, run: change_tenants },
-    Change { name: "block", needs_all_nodes: false, run: change_block },
-    Change { name: "feeds", needs_all_nodes: true, run: features::feeds::change },
-    Change { name: "drain", needs_all_nodes: true, run: drain },
-    Change { name: "rebalance", needs_all_nodes: true, run: rebalance },
-    Change { name: "reload", needs_all_nodes: true, run: reload },
-    Change { name: "backup", needs_all_nodes: false, run: back_up },
-    Change { name: "end", needs_all_nodes: true, run: end_connection },
-    Change { name: take_over::NAME, needs_all_nodes: true, run: go_back_and_take_over },
+    Change { name: "rule", waits_for: WaitsFor::SavedSettings, run: change_rule },
+    Change { name: "set", waits_for: WaitsFor::SavedSettings, run: change_set },
+    Change { name: "forward", waits_for: WaitsFor::SavedSettings, run: change_forward },
+    Change { name: "backends", waits_for: WaitsFor::SavedSettings, run: apply_settings },
+    Change { name: "addresses", waits_for: WaitsFor::AllNodes, run: apply_settings },
+    Change { name: "tenants", waits_for: WaitsFor::Store, run: change_tenants },
+    Change { name: "block", waits_for: WaitsFor::Store, run: change_block },
+    Change { name: "feeds", waits_for: WaitsFor::AllNodes, run: features::feeds::change },
+    Change { name: "drain", waits_for: WaitsFor::AllNodes, run: drain },
+    Change { name: "rebalance", waits_for: WaitsFor::AllNodes, run: rebalance },
+    Change { name: "reload", waits_for: WaitsFor::AllNodes, run: reload },
+    Change { name: "backup", waits_for: WaitsFor::Store, run: back_up },
+    Change { name: "end", waits_for: WaitsFor::AllNodes, run: end_connection },
+    Change { name: take_over::NAME, waits_for: WaitsFor::AllNodes, run: go_back_and_take_over },
 ];
 
 fn apply_settings(runner: &mut Runner<'_>, _: Target) -> Result<String, LabError> {

@@ -6,7 +6,7 @@
 //! **Invariant:** After the first round, no step ends the process of one node. A new process would
 //! hide the growth of its memory.
 
-use super::changes::Change;
+use super::changes::{Change, WaitsFor};
 use super::faults::{Ends, Fault};
 use core::ops::RangeInclusive;
 use core::time::Duration;
@@ -57,9 +57,6 @@ pub(super) struct Schedule {
     round: Vec<Step>,
 }
 
-/// The changes that wait until all nodes decide by new settings.
-const OF_SETTINGS: [&str; 3] = ["rule", "set", "backends"];
-
 impl Schedule {
     pub(super) fn new(
         seed: u64,
@@ -87,10 +84,13 @@ impl Schedule {
     }
 
     fn change_during(&mut self, fault: &Fault) -> Option<&'static Change> {
-        // A node saves settings before it uses them, so the command may rightly report it as late.
-        let waits = |it: &Change| fault.name == "slow disk" && OF_SETTINGS.contains(&it.name);
-        let all =
-            Vec::from_iter(self.changes.iter().filter(|it| !it.needs_all_nodes && !waits(it)));
+        let all = Vec::from_iter(self.changes.iter().filter(|change| match change.waits_for {
+            WaitsFor::Store => true,
+            // A command may rightly report that node as late. Its wait would also make the fault
+            // last as long as the clients wait for an answer.
+            WaitsFor::SavedSettings => fault.name != "slow disk",
+            WaitsFor::AllNodes => false,
+        }));
         all.get(self.dice.below(all.len() as u64) as usize).copied()
     }
 
@@ -174,7 +174,14 @@ mod tests {
     fn only_changes_that_need_no_node_happen_during_a_fault() {
         let steps = schedule(1).take(1000).filter(|step| step.fault.is_some());
         let found: BTreeSet<_> = steps.filter_map(|step| Some(step.change?.name)).collect();
-        let allowed = CHANGES.iter().filter(|change| !change.needs_all_nodes);
+        let allowed = CHANGES.iter().filter(|change| change.waits_for != WaitsFor::AllNodes);
         assert_eq!(found, allowed.map(|change| change.name).collect());
+    }
+
+    #[test]
+    fn the_settings_do_not_change_while_a_disk_is_slow() {
+        let steps = schedule(1).take(5000).filter(|step| name(*step) == "slow disk");
+        let found: BTreeSet<_> = steps.filter_map(|step| Some(step.change?.name)).collect();
+        assert_eq!(found, BTreeSet::from(["backup", "block", "tenants"]));
     }
 }
