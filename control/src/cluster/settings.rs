@@ -300,7 +300,11 @@ impl ClusterClient {
         };
         let signatures = self.prepare_members(document, options.dry_run).await?;
         let AcceptedChange { version, effects } = self.change_settings(change).await?;
-        let applied = version > settings.number() && !options.dry_run;
+        let mut applied = version > settings.number() && !options.dry_run;
+        if applied && is_present {
+            // The number also rises without a change, as when an external address has closed.
+            applied = !self.kept_settings().await?.is_in_force(settings.number());
+        }
         let mut report = ApplyReport {
             version,
             applied,

@@ -1,6 +1,6 @@
 //! Runs the operations of the library's client against real nodes.
 
-use crate::process::{CLUSTER, Node, closed_address, form, join, start};
+use crate::process::{CLUSTER, Node, TIMEOUT, closed_address, form, join, start};
 use nearstate::control::{
     ApplyOptions, ClusterClient, ForgetError, NodeAddress, ReloadScope, RequestError,
     SettingsDocument, SettingsError, SlotSelection, SlotsError, Target, Wait,
@@ -10,6 +10,7 @@ use nearstate_store::{Epoch, ShardId};
 use rustix::process::Signal;
 use std::path::Path;
 use std::sync::mpsc;
+use std::time::Instant;
 
 fn client(nodes: &[&str]) -> ClusterClient {
     let nodes = nodes.iter().map(|node| node.parse::<NodeAddress>().unwrap()).collect();
@@ -70,6 +71,32 @@ fn settings_are_compared_applied_and_undone() {
         assert_eq!(client.undo_settings(&options).await.unwrap().version, report.version + 1);
         assert_eq!(client.settings(None).await.unwrap().document, first.document);
         assert!(matches!(client.settings(Some(9)).await, Err(SettingsError::NoVersion(9))));
+    });
+}
+
+#[test]
+fn the_present_document_is_no_change_while_addresses_close() {
+    let scratch = tempfile::tempdir().unwrap();
+    let nodes = cluster(scratch.path(), 1);
+    let client = client(&[&nodes[0].listen]);
+    in_task(async move {
+        let options = ApplyOptions::default();
+        let first = client.settings(None).await.unwrap().document;
+        for network in 1..=4 {
+            let text = first.replace("198.19.0.0/28", &format!("198.19.{network}.0/28"));
+            let document = SettingsDocument::parse(text.as_bytes()).unwrap();
+            let change = client.apply_settings(&document, &options).await.unwrap();
+            assert!(change.applied, "{change:?}");
+            // Without pauses, a repeat is under way when the old addresses close.
+            let mut version = change.version;
+            let began = Instant::now();
+            while version == change.version {
+                assert!(began.elapsed() < TIMEOUT, "the old addresses do not close");
+                let repeat = client.apply_settings(&document, &options).await.unwrap();
+                assert!(!repeat.applied, "{repeat:?}");
+                version = repeat.version;
+            }
+        }
     });
 }
 

@@ -29,9 +29,10 @@ pub(super) fn assert_denied(site: &Site, to: SocketAddr) {
 pub(super) fn applied(site: &Site, report: &Value) -> u64 {
     assert_eq!(report["applied"], true);
     let version = number(&report["version"]);
-    // A command does not wait for a node that is too busy to answer.
+    // A command does not wait for a node that is too busy to answer. The number rises by itself
+    // when an external address closes.
     site.until("upgrade status", |it| {
-        list(&it["members"]).iter().all(|it| it["settings"] == version)
+        list(&it["members"]).iter().all(|it| it["settings"].as_u64() >= Some(version))
     });
     site.settle();
     version
