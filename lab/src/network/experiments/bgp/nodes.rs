@@ -40,6 +40,15 @@ impl Metrics {
         let series = self.0.lines().filter(|line| line.starts_with(beginning));
         series.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
     }
+
+    /// Lists the node's dropped packets by reason.
+    pub(crate) fn drops(&self) -> String {
+        let beginning = "nearstate_dropped_packets_total{reason=\"";
+        let all = self.0.lines().filter_map(|it| it.strip_prefix(beginning)?.split_once("\"} "));
+        let some = all.filter(|(_, count)| *count != "0");
+        let words = Vec::from_iter(some.map(|(reason, count)| format!("{count} {reason}")));
+        if words.is_empty() { "none".to_owned() } else { words.join(", ") }
+    }
 }
 
 /// A cluster with a node on some of the hosts.
@@ -179,5 +188,20 @@ impl<'a> Nodes<'a> {
             );
         }
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drops_name_only_the_reasons_with_packets() {
+        let text = "nearstate_dropped_packets_total{reason=\"filtered\"} 0\n\
+                    nearstate_dropped_packets_total{reason=\"no-mapping\"} 10\n\
+                    nearstate_dropped_packets_total{reason=\"table-full\"} 7\n\
+                    nearstate_shard_entries{shard=\"1\"} 3\n";
+        assert_eq!(Metrics(text.to_owned()).drops(), "10 no-mapping, 7 table-full");
+        assert_eq!(Metrics(String::new()).drops(), "none");
     }
 }

@@ -127,11 +127,20 @@ fn connections(name: &str, all: &Transfers, outages: &[Outage]) -> Verdict {
     Verdict::new("connection", name, figures, failure)
 }
 
-fn requests(name: &str, all: &Requests, outages: &[Outage]) -> Verdict {
+/// Counts the failed requests that no outage explains.
+pub(super) fn wrong_requests(history: &History) -> usize {
+    history.requests.values().flat_map(|all| unexcused(all, &history.outages)).count()
+}
+
+fn unexcused(all: &Requests, outages: &[Outage]) -> impl Iterator<Item = Event> {
     let wrong =
         all.failed.iter().filter(|it| it.is_corrupted || !is_excused(all.needs, it.span, outages));
-    let wrong = wrong.map(|it| Event { at_ms: it.span.from_ms, text: it.said.clone() });
-    let failure = first_of(wrong).or_else(|| unless(all.succeeded > 0, "no request has succeeded"));
+    wrong.map(|it| Event { at_ms: it.span.from_ms, text: it.said.clone() })
+}
+
+fn requests(name: &str, all: &Requests, outages: &[Outage]) -> Verdict {
+    let failure = first_of(unexcused(all, outages))
+        .or_else(|| unless(all.succeeded > 0, "no request has succeeded"));
     let figures = format!(
         "{} good, {} failed, longest {} ms",
         grouped(all.succeeded),

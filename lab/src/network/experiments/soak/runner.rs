@@ -4,6 +4,7 @@ use super::changes::{self, Change};
 use super::faults::SlowDisk;
 use super::features::{self, FEATURES, KERNEL_PATH};
 use super::history::Recorder;
+use super::judge;
 use super::nodes::Node;
 use super::operator::Operator;
 use super::probes::Probes;
@@ -81,12 +82,25 @@ impl<'a> Runner<'a> {
     /// Runs steps until the time is over. After a failed step the state is unknown, so it stops.
     pub(super) fn run(&mut self, schedule: Schedule, duration: Duration) {
         let began = Instant::now();
+        let mut reported = 0;
         for step in schedule.take_while(|step| began.elapsed() + step.rest < duration) {
             if self.step(step).is_err() {
                 self.recorder.note("no further steps follow a failed one");
                 return;
             }
             self.look_for_features();
+            let failed = self.recorder.with(|history| judge::wrong_requests(history));
+            if failed > core::mem::replace(&mut reported, failed) {
+                self.note_drops();
+            }
+        }
+    }
+
+    /// Records the reasons of each node's drops, because its next process no longer has them.
+    fn note_drops(&self) {
+        for Node { number, .. } in &self.nodes {
+            let drops = Metrics::read(*number).map_or_else(|it| it.to_string(), |it| it.drops());
+            self.recorder.note(&format!("drops of n{number} since its start: {drops}"));
         }
     }
 
