@@ -5,6 +5,7 @@ use crate::process::{Node, form, join, start};
 use crate::sender::Sender;
 use nearstate_placement::{Map, MovePhase};
 use nearstate_store::{Endpoint, Epoch, ShardId};
+use nearstate_test_rig::wait::WAIT;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 
@@ -101,4 +102,26 @@ fn slots_arrive_although_the_owner_of_their_source_is_killed() {
 #[test]
 fn slots_arrive_although_the_owner_of_their_target_is_killed() {
     kill_owner_of(TARGET);
+}
+
+#[test]
+fn entries_keep_their_idle_times_when_their_slot_moves() {
+    let scratch = tempfile::tempdir().unwrap();
+    let node = start(scratch.path(), "n1.toml", &form(scratch.path()));
+    let mut sender = Sender::new(&node);
+    let [silent, later] = [2000, 2001].map(|port| Endpoint::v4([10, 0, 0, 1], port));
+    let idle_ms = || {
+        let (_, found) = node.json(&format!("store get udp {silent}"));
+        found["entries"].as_array()?.iter().find_map(|entry| entry["idle_ms"].as_u64())
+    };
+    sender.external_of(silent);
+    WAIT.until("the mapping is idle", || idle_ms() > Some(4000));
+    // A source measures idle times up to the last entry of its log.
+    sender.external_of(later);
+    for moves in ["--from 1 --count 32 --to 2", "--from 2 --count 64 --to 1"] {
+        let moved = node.run(&format!("slots move {moves}"));
+        assert!(moved.status.success(), "{moved:?}");
+    }
+    let after_ms = WAIT.until_some("the owner knows the mapping", idle_ms);
+    assert!(after_ms > 3000, "{after_ms} ms");
 }

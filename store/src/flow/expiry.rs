@@ -11,7 +11,8 @@
 //! **Invariant:** If an operator ends an entry, the transaction requires only that the entry is
 //! unchanged. Test: `an_operator_ends_entries_that_are_in_use`.
 //!
-//! **Invariant:** No entry expires early. Test:
+//! **Invariant:** No entry expires early. Even a packet that a lost owner has not reported counts,
+//! if it came within two lifetimes of the last one in the log. Test:
 //! `no_entry_expires_early_or_twice_with_any_changes_of_owner`.
 //!
 //! The owner adds to each deadline the time within which other nodes report packets. A new owner
@@ -19,6 +20,10 @@
 //! the start of its own ownership. An unused entry expires one lifetime after the change of owner
 //! at the latest. If a holder of a replica lease ends without its last report, the owner adds up to
 //! an eighth of the lifetime to the entries of that time ([`super::holder_notes`]).
+//!
+//! **Invariant:** Repeated changes of owner or shard do not keep an unused entry. It expires after
+//! [`EXTENDED_LIFETIMES_MAX`] lifetimes, once an owner has served for [`NEW_OWNER_WAIT_MS`]. Test:
+//! `unused_mappings_expire_although_no_owner_lasts_a_lifetime`.
 //!
 //! *Bounded.* Each call checks a limited number of timers and cells, and returns a limited number
 //! of proposals. It changes no replicated state and reads no clock.
@@ -38,6 +43,13 @@ use crate::transaction::{Condition, SeenNote, Write};
 use crate::types::{SlotId, Term, Time};
 use crate::{Entry, Key, Tally, Value};
 use std::sync::Arc;
+
+/// Most lifetimes after its last known packet to which changes of owner extend an entry. Without a
+/// limit, a node that fails again and again would fill tables and use up ports.
+const EXTENDED_LIFETIMES_MAX: u64 = 3;
+/// Time before a new owner applies that limit. After a long outage all entries look unused, so
+/// their flows need time to send again.
+const NEW_OWNER_WAIT_MS: u64 = 30_000;
 
 /// Progress of the scan through the marks.
 #[derive(Clone, Copy, Debug, Default)]
@@ -102,10 +114,18 @@ impl OwnerView {
             return u64::MAX;
         }
         let marked_ms = mark.map_or(0, |mark| self.marked_ms(mark));
-        let seen = marked_ms.max(life.seen_ms()).max(self.since_ms);
+        let seen_ms = marked_ms.max(life.seen_ms());
+        let limit_ms = (seen_ms + EXTENDED_LIFETIMES_MAX * life.ttl_ms())
+            .max(self.since_ms + NEW_OWNER_WAIT_MS);
+        let extended_ms = self.end_ms(life, self.since_ms).min(limit_ms);
+        self.end_ms(life, seen_ms).max(extended_ms) + self.soft.within_ms
+    }
+
+    /// End of the lifetime of an entry that was seen at this time.
+    fn end_ms(self, life: Life, seen_ms: u64) -> u64 {
         // The follower has reported any later packet, except those since its last pass.
-        let unreported_ms = seen + self.soft.worth_ms(life.ttl_ms()) + self.soft.within_ms;
-        seen.max(unreported_ms.min(self.unreported_ms)) + life.ttl_ms() + self.soft.within_ms
+        let unreported_ms = seen_ms + self.soft.worth_ms(life.ttl_ms()) + self.soft.within_ms;
+        seen_ms.max(unreported_ms.min(self.unreported_ms)) + life.ttl_ms()
     }
 }
 
@@ -244,11 +264,18 @@ impl FlowMachine {
     }
 
     /// Makes the proposal that ends a due entry. `None` if one of its partners is not due.
-    fn expiry(&mut self, known: OwnerView, key: &Key, entry: &Entry) -> Option<Expiry> {
+    fn expiry(&mut self, mut known: OwnerView, key: &Key, entry: &Entry) -> Option<Expiry> {
         // Entries of a moving slot do not expire. Their timers will expire again later.
-        if self.moving.is_in_transit(entry.slot) || self.is_recently_adopted(known, key, entry.slot)
-        {
+        if self.moving.is_in_transit(entry.slot) {
             return None;
+        }
+        // The previous shard may have seen the entry until the adoption, like a previous owner.
+        if let Some(&adopted_ms) = self.moving.adopted.get(&entry.slot) {
+            known.since_ms = known.since_ms.max(adopted_ms);
+            let (_, life, mark) = self.table.last_seen(key)?;
+            if self.postpone(known, key, known.due_ms(life, mark)) {
+                return None;
+            }
         }
         let mut ending = Ending::default();
         let look = |other: &Key| self.table.get(other);
@@ -259,9 +286,7 @@ impl FlowMachine {
         expiry.conditions.extend(unchanged.map(|(key, version)| Condition::Version(key, version)));
         for partner in partners {
             let Some((other, life, mark)) = self.table.last_seen(&partner) else { continue };
-            let due_ms = known.due_ms(life, mark);
-            if due_ms > known.clock.time_ms {
-                self.table.arm_timer(key, due_ms, known.clock.time_ms);
+            if self.postpone(known, key, known.due_ms(life, mark)) {
                 return None;
             }
             expiry.conditions.push(Condition::Expired(partner, other.version));
@@ -298,12 +323,8 @@ impl FlowMachine {
         (!writes.is_empty()).then_some(Expiry { writes, ..expiry })
     }
 
-    /// Whether a due entry's slot came to this shard less than a lifetime ago. The previous shard
-    /// may have seen the entry until then.
-    fn is_recently_adopted(&mut self, known: OwnerView, key: &Key, slot: SlotId) -> bool {
-        let Some(&adopted_ms) = self.moving.adopted.get(&slot) else { return false };
-        let Some((_, life, _)) = self.table.last_seen(key) else { return false };
-        let due_ms = adopted_ms + life.ttl_ms() + known.soft.within_ms;
+    /// Sets the timer of an entry to a deadline that lies ahead. Returns whether it does.
+    fn postpone(&mut self, known: OwnerView, key: &Key, due_ms: u64) -> bool {
         let is_early = due_ms > known.clock.time_ms;
         if is_early {
             self.table.arm_timer(key, due_ms, known.clock.time_ms);

@@ -3,7 +3,7 @@
 //! A copy is a snapshot of a shard ([`super::snapshot_format`]). The new cluster may have another
 //! number of shards, so a new shard takes its slots from all copies that contain some.
 //!
-//! As after a slot move, lifetimes start again, and resting ports rest for the remaining time.
+//! Lifetimes start again, and resting ports rest for the remaining time.
 //! Outcomes of transactions are left out. The nodes of the new cluster get the client ids of the
 //! old nodes again, and an old outcome would answer a new transaction.
 //!

@@ -24,6 +24,8 @@ pub struct MoveBoard {
     large_bytes: AtomicU64,
     /// Whether the entries that were last taken out of the machine have large values to follow.
     is_large_due: AtomicBool,
+    /// Whether all nodes can read entries with idle times. The node sets this, not the machine.
+    copies_idle_times: AtomicBool,
     changed: Notify,
 }
 
@@ -62,6 +64,14 @@ impl MoveBoard {
 
     pub(crate) fn is_large_due(&self) -> bool {
         self.is_large_due.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn allow_idle_times(&self) {
+        self.copies_idle_times.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn copies_idle_times(&self) -> bool {
+        self.copies_idle_times.load(Ordering::Relaxed)
     }
 
     /// The largest number of entries of the shard.

@@ -34,7 +34,7 @@ use crate::batch::{self, STAMP_AT, check_time};
 use crate::byte_reader::ByteReader;
 use crate::consensus::PAYLOAD_BYTES_MAX;
 use crate::key::{KEY_BYTES, Key, VALUE_BYTES, Value};
-use crate::table::lifetimes::TTL_MAX_S;
+use crate::table::lifetimes::{Life, TTL_MAX_S};
 use crate::transaction::{Outcome, TransactionId};
 use crate::types::{ShardId, SlotId, Version};
 
@@ -64,7 +64,12 @@ const _: () = assert!(
         <= PAYLOAD_BYTES_MAX
 );
 
-/// A copied entry. Its lifetime starts again at the target.
+/// The first bit of the idle time in [`MovedEntry::ttl_s`].
+const IDLE_SHIFT: u32 = TTL_MAX_S.count_ones();
+/// Units of that idle time in one lifetime. Its bits hold four lifetimes, more than expiry needs.
+const IDLE_UNITS: u64 = 1024;
+
+/// A copied entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MovedEntry {
     /// The entry's key.
@@ -73,8 +78,27 @@ pub struct MovedEntry {
     pub value: Value,
     /// The entry's version, which the target keeps.
     pub version: Version,
-    /// Lifetime in seconds after the entry was last seen. 0 means no end.
+    /// Lifetime in seconds after the entry was last seen. 0 means no end. In a cluster at level 3,
+    /// the bits above [`TTL_MAX_S`] have the entry's idle time.
     pub ttl_s: u32,
+}
+
+impl MovedEntry {
+    /// Copies an entry. It has its idle time, rounded down, if the source's time is given.
+    pub(crate) fn new(key: Key, entry: Entry, life: Life, time_ms: Option<u64>) -> Self {
+        let idle_ms = time_ms.map_or(0, |time_ms| time_ms.saturating_sub(life.seen_ms()));
+        let idle = idle_ms.saturating_mul(IDLE_UNITS).checked_div(life.ttl_ms()).unwrap_or(0);
+        let idle = idle.min((u32::MAX >> IDLE_SHIFT).into()) as u32;
+        let ttl_s = idle << IDLE_SHIFT | life.ttl_s();
+        Self { key, value: entry.value, version: entry.version, ttl_s }
+    }
+
+    /// Returns the entry's life in a target with this time.
+    pub(crate) fn life(&self, time_ms: u64) -> Life {
+        let ttl_s = self.ttl_s & TTL_MAX_S;
+        let idle_ms = u64::from(self.ttl_s >> IDLE_SHIFT) * u64::from(ttl_s) * 1000 / IDLE_UNITS;
+        Life::new(ttl_s, time_ms.saturating_sub(idle_ms))
+    }
 }
 
 /// A part of a slot's data.
@@ -397,7 +421,8 @@ fn read_piece(reader: &mut ByteReader<'_>) -> Result<Piece, PayloadError> {
             version: Version(reader.u64()?),
             ttl_s: reader.u32()?,
         };
-        if entry.key.kind() == 0 || entry.version.0 > piece.mutations || entry.ttl_s > TTL_MAX_S {
+        let idles_without_end = entry.ttl_s != 0 && entry.ttl_s & TTL_MAX_S == 0;
+        if entry.key.kind() == 0 || entry.version.0 > piece.mutations || idles_without_end {
             return Err("an invalid moved entry".into());
         }
         piece.entries.push(entry);

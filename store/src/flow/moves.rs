@@ -5,8 +5,8 @@
 //!
 //! *Target.* Imported entries are stored in the table under a slot that the shard does not hold, so
 //! readers ignore them. Showing the slot makes it readable; adopting it makes the shard hold it.
-//! Lifetimes start again at the target, because its time is different. Resting ports rest for the
-//! remaining time.
+//! Entries keep their idle times from level 3 on; before, their lifetimes start again. Resting
+//! ports rest for the remaining time.
 //!
 //! **Invariant:** From the seal on, no transaction of the slot takes effect at the source. The
 //! target gets the outcomes of earlier ones, so a retry there has no second effect. Test:
@@ -40,7 +40,7 @@ use crate::key::Key;
 use crate::limits::JOURNAL_MAX;
 use crate::mutant::{self, Mutant};
 use crate::transaction::{Outcome, Transaction, TransactionId};
-use crate::types::{ShardId, SlotId, Version};
+use crate::types::{ShardId, SlotId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Cells to scan between two log entries, which wait for the scan.
@@ -292,8 +292,9 @@ impl FlowMachine {
         }
         for moved in &piece.entries {
             let entry = entry_of(moved, coming.slot);
+            let life = moved.life(self.time_ms);
             self.table
-                .put_living(&moved.key, entry, Some(moved.ttl_s), self.time_ms)
+                .put_living(&moved.key, entry, Some(life.ttl_s()), life.seen_ms())
                 .expect("a table has a place for every entry of its capacity");
             coming.keys.insert(moved.key);
         }
@@ -545,15 +546,13 @@ impl FlowMachine {
         };
         let slot = watch.slot;
         let mut piece = Piece { mutations: self.mutations, ..Piece::default() };
-        let moved = |key, entry: crate::Entry, ttl_s| {
-            let crate::Entry { value, version: Version(version), .. } = entry;
-            MovedEntry { key, value, version: Version(version), ttl_s }
-        };
+        let time_ms = self.moves.copies_idle_times().then_some(self.time_ms);
+        let moved = |key, entry, life| MovedEntry::new(key, entry, life, time_ms);
         // Entries that were moved past the scan count as changed.
         let mut displaced = Vec::new();
         let room = PIECE_KEYS_MAX - watch.found.len();
         let is_scanned = self.table.continue_scan(SCAN_AT_ONCE, room, &mut displaced, |k, e, l| {
-            watch.found.push(moved(k, e, l.ttl_s()));
+            watch.found.push(moved(k, e, l));
         });
         watch.changed.extend(displaced);
         if !is_scanned && watch.found.len() < PIECE_KEYS_MAX {
@@ -565,7 +564,7 @@ impl FlowMachine {
                 && let Some(key) = watch.changed.pop_first()
             {
                 match self.table.get_living(&key).filter(|(entry, _)| entry.slot == slot) {
-                    Some((entry, life)) => piece.entries.push(moved(key, entry, life.ttl_s())),
+                    Some((entry, life)) => piece.entries.push(moved(key, entry, life)),
                     None => piece.removed.push(key),
                 }
             }

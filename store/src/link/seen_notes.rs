@@ -8,8 +8,8 @@
 //! **Invariant:** No rate of packets loses a note. Test:
 //! `one_packet_of_each_of_200_000_flows_is_reported_to_their_owner`.
 //!
-//! Notes are given up only if their shard has no owner that answers. A new owner counts all entries
-//! as seen, so it does not need them. A note that may have arrived is repeated without its counts.
+//! Notes are given up only if their shard has no owner that answers. A new owner extends the
+//! lifetimes, so it does not need them. A note that may have arrived is repeated without counts.
 //!
 //! Packets never wait for this task.
 

@@ -84,6 +84,12 @@ fn again(reason: impl ToString) -> MoveError {
 }
 
 impl Store {
+    /// Lets moved entries keep their idle times. The cluster must be at level 3.
+    #[doc(hidden)]
+    pub fn move_idle_times(&self) {
+        self.shards.values().for_each(|shard| shard.parts.moves.allow_idle_times());
+    }
+
     /// First stage: copies the slot while the source serves it, until few changes are left. Clients
     /// notice nothing.
     ///

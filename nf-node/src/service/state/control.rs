@@ -17,6 +17,8 @@ use std::time::Duration;
 
 /// Timeout for another node's report of its replica. Planning waits for it.
 const REPLICA_TIMEOUT: Duration = Duration::from_millis(100);
+/// The level from which moved entries keep their idle times.
+const IDLE_TIMES_LEVEL: u32 = 3;
 
 /// A node as the placement service sees it.
 pub(crate) struct Control {
@@ -187,6 +189,9 @@ impl ClusterControl for Control {
     }
 
     fn mover(&self) -> Option<&dyn SlotMover> {
+        if self.view.settings().level >= IDLE_TIMES_LEVEL {
+            self.store.move_idle_times();
+        }
         Some(&*self.store)
     }
 

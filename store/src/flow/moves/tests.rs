@@ -10,7 +10,7 @@ use crate::flow::machine::Machine;
 use crate::pools::spec::PoolSpec;
 use crate::table::reader::RegionIdentity;
 use crate::transaction::{Condition, Fill, Refusal, Take, Wish, Write};
-use crate::types::{LogIndex, TenantId};
+use crate::types::{LogIndex, TenantId, Version};
 use crate::{Endpoint, PoolId, Region, SlotSet, Table, Value};
 use arrayvec::ArrayVec;
 use core::net::Ipv4Addr;
