@@ -25,6 +25,7 @@ fn a_connection_survives_restarts_the_end_of_all_pods_and_scaling() {
     let _report = ReportOnFailure(host);
     std::fs::write(host.directory().join("values.yaml"), VALUES).unwrap();
     check_autoscaler(host);
+    add_client_and_server(host);
     host.run(&helm("install", "--values values.yaml"));
     settle(host, 3);
     let connection = connect(host);
@@ -128,8 +129,11 @@ fn settle(host: &Enclosure, pods: usize) {
     assert_eq!(restarts, vec!["0"; pods].join(" "));
 }
 
-/// Connects a client with a server that can answer only to the NAT's addresses.
-fn connect(host: &Enclosure) -> Echo {
+/// Adds a client, and a server that can answer only to the NAT's addresses.
+///
+/// The server is the nodes' gateway, so it must exist before them. If it appears after their last
+/// ARP request, they answer the client's first packet with "host unreachable", as Linux does.
+fn add_client_and_server(host: &Enclosure) {
     for (side, address, route) in [
         ("inside", "10.0.0.7/24", "default via 10.0.0.1"),
         ("outside", "192.0.2.1/24", "198.51.100.0/28 via 192.0.2.2"),
@@ -142,6 +146,9 @@ fn connect(host: &Enclosure) -> Echo {
              ip -n {side} route add {route}"
         ));
     }
+}
+
+fn connect(host: &Enclosure) -> Echo {
     host.serve("echo", &format!("exec ip netns exec outside busybox {}", echo::SERVER));
     eventually(|| host.attempt("ip netns exec outside ss -ltn | grep ':7 '"));
     Echo::open(host.shell("exec ip netns exec inside busybox nc 192.0.2.1 7"))
