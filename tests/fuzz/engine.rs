@@ -233,3 +233,19 @@ fn change(input: &mut Vec<u8>, pool: &[Vec<u8>], random: &mut Random) {
         }
     }
 }
+
+/// Decodes a message, and encodes it again.
+pub(crate) type Recode = fn(&[u8]) -> Option<Vec<u8>>;
+
+/// Whether any decoder accepts a message. A question and its answer may have the same key, so each
+/// decoder reads only its own encoding.
+pub(crate) fn read_each(decoders: &[Recode], bytes: &[u8]) -> bool {
+    decoders.iter().filter(|recode| read_twice(**recode, bytes)).count() > 0
+}
+
+/// Whether a decoder accepts a message. It must then read its own encoding without a change.
+pub(crate) fn read_twice(recode: Recode, bytes: &[u8]) -> bool {
+    let Some(once) = recode(bytes) else { return false };
+    assert_eq!(recode(&once), Some(once));
+    true
+}

@@ -1,7 +1,6 @@
 //! The fuzz target of static mappings with ranges of ports, and of addresses for source NAT.
 
-use crate::engine::Target;
-use crate::node_targets::read_twice;
+use crate::engine::{Target, read_twice};
 use crate::seal;
 use nearstate_nf_node::config::chain::ServiceConfig;
 use nearstate_nf_node::config::static_mapping::StaticConfig;

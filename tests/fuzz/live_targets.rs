@@ -1,7 +1,6 @@
 //! Fuzz targets of the questions about what nodes do now, and of filters and checks.
 
-use crate::engine::Target;
-use crate::node_targets::read_twice;
+use crate::engine::{Recode, Target, read_each, read_twice};
 use crate::seal;
 use nearstate_control::{CounterKey, DropCursor, Filter, FlowCursor};
 use nearstate_nf_node::config::chain::CheckConfig;
@@ -14,14 +13,14 @@ pub(crate) const LIVE_MESSAGES: Target = Target {
     name: "live-messages",
     samples: message_samples,
     is_fresh: false,
-    read: |bytes| read_twice(recode_message, bytes),
+    read: |bytes| read_each(MESSAGE_DECODERS, bytes),
     seal: seal::nothing,
 };
 
-fn recode_message(text: &[u8]) -> Option<Vec<u8>> {
-    let question = LiveQuestion::decode(text).map(|question| question.encode());
-    question.or_else(|| LiveAnswer::decode(text).map(|answer| answer.encode()))
-}
+const MESSAGE_DECODERS: &[Recode] = &[
+    |text| LiveQuestion::decode(text).map(|it| it.encode()),
+    |text| LiveAnswer::decode(text).map(|it| it.encode()),
+];
 
 fn message_samples() -> Samples {
     let ends = r#""inside":true,"protocol":17,"source":"10.0.0.7:4000","destination":"[::2]:53""#;

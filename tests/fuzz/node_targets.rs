@@ -1,7 +1,7 @@
 //! Fuzz targets of a node: its files, the messages of the system shard, and the shared memory of
 //! its packet port.
 
-use crate::engine::Target;
+use crate::engine::{Recode, Target, read_each, read_twice};
 use crate::seal;
 use nearstate_nf_node::Port;
 use nearstate_nf_node::frame::{Burst, FramePool};
@@ -406,13 +406,6 @@ fn read_dry_run(bytes: &[u8]) -> bool {
     said != DryRun::Unknown
 }
 
-/// Whether a decoder accepts a message. It must then read its own encoding without a change.
-pub(crate) fn read_twice(recode: fn(&[u8]) -> Option<Vec<u8>>, bytes: &[u8]) -> bool {
-    let Some(once) = recode(bytes) else { return false };
-    assert_eq!(recode(&once), Some(once));
-    true
-}
-
 /// The answer with a node's saved settings: two bytes, and the node's file.
 pub(crate) const SAVED_SETTINGS: Target = Target {
     name: "saved-settings",
@@ -452,14 +445,14 @@ pub(crate) const PLACEMENT: Target = Target {
     name: "placement",
     samples: placement_samples,
     is_fresh: false,
-    read: |bytes| read_twice(recode_placement, bytes),
+    read: |bytes| read_each(PLACEMENT_DECODERS, bytes),
     seal: seal::nothing,
 };
 
-fn recode_placement(text: &[u8]) -> Option<Vec<u8>> {
-    let question = PlacementQuestion::decode(text).map(|question| question.encode());
-    question.or_else(|| PlacementAnswer::decode(text).map(|answer| answer.encode()))
-}
+const PLACEMENT_DECODERS: &[Recode] = &[
+    |text| PlacementQuestion::decode(text).map(|it| it.encode()),
+    |text| PlacementAnswer::decode(text).map(|it| it.encode()),
+];
 
 fn placement_samples() -> Samples {
     let order = br#"{"rebalance":{"nodes":[],"owners":["n1","n2"],"new_shards":[2],
@@ -495,14 +488,14 @@ pub(crate) const KERNEL_FLOWS: Target = Target {
     name: "kernel-flows",
     samples: kernel_flow_samples,
     is_fresh: false,
-    read: |bytes| read_twice(recode_kernel_flow, bytes),
+    read: |bytes| read_each(KERNEL_FLOW_DECODERS, bytes),
     seal: seal::nothing,
 };
 
-fn recode_kernel_flow(text: &[u8]) -> Option<Vec<u8>> {
-    let question = KernelQuestion::decode(text).map(|question| question.encode());
-    question.or_else(|| KernelAnswer::decode(text).map(|answer| answer.encode()))
-}
+const KERNEL_FLOW_DECODERS: &[Recode] = &[
+    |text| KernelQuestion::decode(text).map(|it| it.encode()),
+    |text| KernelAnswer::decode(text).map(|it| it.encode()),
+];
 
 fn kernel_flow_samples() -> Samples {
     let ends = r#""source":"10.0.0.7:4000","destination":"192.0.2.9:53""#;
@@ -535,14 +528,14 @@ pub(crate) const ROUTING_STATE: Target = Target {
     name: "routing-state",
     samples: routing_samples,
     is_fresh: false,
-    read: |bytes| read_twice(recode_routing, bytes),
+    read: |bytes| read_each(ROUTING_DECODERS, bytes),
     seal: seal::nothing,
 };
 
-fn recode_routing(text: &[u8]) -> Option<Vec<u8>> {
-    let question = RoutingQuestion::decode(text).map(|question| question.encode());
-    question.or_else(|| serde_json::to_vec(&RoutingState::decode(text)?).ok())
-}
+const ROUTING_DECODERS: &[Recode] = &[
+    |text| RoutingQuestion::decode(text).map(|it| it.encode()),
+    |text| serde_json::to_vec(&RoutingState::decode(text)?).ok(),
+];
 
 fn routing_samples() -> Samples {
     let question = r#"{"routes":{"to":{"within":"10.0.0.0/8"},"limit":5}}"#;

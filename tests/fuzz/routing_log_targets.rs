@@ -1,7 +1,7 @@
 //! The routing log of a provider edge, as the system shard and the members see it.
 
-use crate::engine::Target;
-use crate::node_targets::{read_system_snapshot, read_twice};
+use crate::engine::{Target, read_twice};
+use crate::node_targets::read_system_snapshot;
 use crate::seal;
 use nearstate_nf_node::service::recode_routing_message;
 use nearstate_placement::system::SystemMachine;

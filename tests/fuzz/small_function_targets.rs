@@ -1,7 +1,6 @@
 //! The fuzz targets of the settings of the rate limiter, and of the messages of the feedback.
 
-use crate::engine::Target;
-use crate::node_targets::read_twice;
+use crate::engine::{Recode, Target, read_each, read_twice};
 use crate::seal;
 use nearstate_nf_node::Chain;
 use nearstate_nf_node::config::cluster_document::ClusterDocument;
@@ -29,14 +28,14 @@ pub(crate) const FEEDBACK: Target = Target {
     name: "feedback",
     samples: feedback_samples,
     is_fresh: false,
-    read: |bytes| read_twice(recode_feedback, bytes),
+    read: |bytes| read_each(FEEDBACK_DECODERS, bytes),
     seal: seal::nothing,
 };
 
-fn recode_feedback(text: &[u8]) -> Option<Vec<u8>> {
-    let question = FeedbackQuestion::decode(text).map(|question| question.encode());
-    question.or_else(|| FeedbackAnswer::decode(text).map(|answer| answer.encode()))
-}
+const FEEDBACK_DECODERS: &[Recode] = &[
+    |text| FeedbackQuestion::decode(text).map(|it| it.encode()),
+    |text| FeedbackAnswer::decode(text).map(|it| it.encode()),
+];
 
 fn feedback_samples() -> Vec<(&'static str, Vec<u8>)> {
     let texts = r#""by":"fail2ban-sshd","reason":"5 failures""#;

@@ -1,7 +1,6 @@
 //! Tenants: their pages and reports in logs, the messages about them, and their files.
 
-use crate::engine::Target;
-use crate::node_targets::read_twice;
+use crate::engine::{Recode, Target, read_each};
 use crate::record_targets::machine;
 use crate::seal;
 use nearstate_nf_node::config::edge::{EdgeFile, EdgeSettings, OwnSide, plan_of};
@@ -89,11 +88,11 @@ fn samples() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-fn recode(bytes: &[u8]) -> Option<Vec<u8>> {
-    let terms = || encode_terms(decode_terms(bytes).ok()?.1.iter().collect()).pop();
-    let question = TenantQuestion::decode(bytes).map(|question| question.encode());
-    question.or_else(|| TenantAnswer::decode(bytes).map(|answer| answer.encode())).or_else(terms)
-}
+const DECODERS: &[Recode] = &[
+    |text| TenantQuestion::decode(text).map(|it| it.encode()),
+    |text| TenantAnswer::decode(text).map(|it| it.encode()),
+    |text| encode_terms(decode_terms(text).ok()?.1.iter().collect()).pop(),
+];
 
 fn read(bytes: &[u8]) -> bool {
     let is_entry = PageChange::decode(bytes).is_ok() || UsageReport::decode(bytes).is_ok();
@@ -106,5 +105,5 @@ fn read(bytes: &[u8]) -> bool {
     }
     let text = String::from_utf8_lossy(bytes);
     let is_file = TenantFile::parse(&text).is_ok() || EdgeFile::parse(&text).is_ok() || plan(&text);
-    is_entry || is_file || read_twice(recode, bytes)
+    is_entry || is_file || read_each(DECODERS, bytes)
 }
