@@ -31,6 +31,7 @@ const ONCE_BROKEN: &[(Profile, u64, &str)] = &[
     (Profile::Registers, 3668, "the same, beside a read at a follower"),
     (Profile::Registers, 5791, "what a cut way had held came before it was sent"),
     (Profile::Registers, 10_020, "the check took voters under a steady load for late ones"),
+    (Profile::Packets, 27_049, "a voter lost power just after another one was told to leave"),
 ];
 
 fn options(profile: Profile) -> Options {

@@ -211,7 +211,14 @@ impl Cluster {
             && members.into_iter().all(|m| m.state == MemberState::Alive && alive(&m.id));
         // An order for two replicas may be on its way, and two do not survive the loss of one.
         let keeps_three = self.wanted_replicas >= REPLICAS;
-        all_there && keeps_three && !self.is_restarting() && all_shards().all(is_safe)
+        all_there && keeps_three && !self.has_leaving_node() && all_shards().all(is_safe)
+    }
+
+    /// Returns whether a node that was told to leave still runs. The map shows that only later, and
+    /// the node's groups lose a voter when it ends.
+    fn has_leaving_node(&self) -> bool {
+        let mut processes = self.simulation.processes();
+        processes.any(|(host, process)| process.is_leaving.get() && !self.is_visitor(host))
     }
 
     /// Ends a process and schedules its successor, which keeps the disk if `stays`. Returns the

@@ -42,8 +42,6 @@ const JOIN_RAISES_ONE_OF: u64 = 2;
 pub(crate) struct Releases {
     /// Whether the last process of a node was of release 0.1.0.
     old: BTreeMap<Member, bool>,
-    /// The process that leaves before its host gets another one.
-    leaving: Option<u64>,
     /// Number of upgraded hosts.
     pub(crate) upgraded: u64,
 }
@@ -138,8 +136,8 @@ impl Cluster {
         let any = self.dice.below(hosts.len().max(1) as u64) as usize;
         let Some(host) = hosts.get(any).copied() else { return };
         let process = self.simulation.host_state(host).process.as_ref();
-        let member = process.filter(|process| process.has_started()).map(|it| it.number);
-        if member.is_some() && !self.can_lose_one() {
+        let is_member = process.is_some_and(|process| process.has_started());
+        if is_member && !self.can_lose_one() {
             return;
         }
         self.install_release(host, is_recovering);
@@ -148,18 +146,9 @@ impl Cluster {
             self.phase = Phase::Recovering(self.simulation.now);
         }
         match &self.simulation.host_state(host).process {
-            Some(process) if member.is_some() && !self.scenario.is_durable => {
-                self.releases.leaving = member;
-                process.leave();
-            }
+            Some(process) if is_member && !self.scenario.is_durable => process.leave(),
             _ => drop(self.end(host, true, true)),
         }
-    }
-
-    /// Returns whether a node that was told to leave still runs.
-    pub(crate) fn is_restarting(&self) -> bool {
-        let leaving = self.releases.leaving;
-        self.simulation.processes().any(|(_, process)| Some(process.number) == leaving)
     }
 
     /// Installs a release for the next process of a host. The log of a durable node may not be

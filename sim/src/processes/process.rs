@@ -40,6 +40,7 @@ use nearstate_store::server::driver::Store;
 use nearstate_store::{
     Doorbell, Entry, Key, LogIndex, NodeId, Outcome, ShardId, SlotId, SlotMap, TableScan, Time,
 };
+use std::cell::Cell;
 use std::sync::Arc;
 
 /// Most pipes of a node.
@@ -85,6 +86,8 @@ pub(crate) struct Process {
     stood_since: Time,
     /// Number of leases that expired while the process was paused.
     pub(crate) straddled: u64,
+    /// Whether the process was asked to shut down.
+    pub(crate) is_leaving: Cell<bool>,
     /// Whether clients start no new operations.
     ends: bool,
     /// The shard of the final write.
@@ -148,6 +151,7 @@ impl Process {
             dice,
             stood_since: Time(0),
             straddled: 0,
+            is_leaving: Cell::new(false),
             ends: false,
             last_write: None,
         };
@@ -230,6 +234,7 @@ impl Process {
 
     /// Asks the process to shut down gracefully.
     pub(crate) fn leave(&self) {
+        self.is_leaving.set(true);
         let ProcessState { half, exit_reason, .. } = self.state.clone();
         let leaving = async move {
             if let Some(half) = half.get() {
