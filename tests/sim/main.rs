@@ -32,6 +32,7 @@ const ONCE_BROKEN: &[(Profile, u64, &str)] = &[
     (Profile::Registers, 5791, "what a cut way had held came before it was sent"),
     (Profile::Registers, 10_020, "the check took voters under a steady load for late ones"),
     (Profile::Packets, 27_049, "a voter lost power just after another one was told to leave"),
+    (Profile::Packets, 30_014, "the check took a drop at a full disk for a lasting one"),
 ];
 
 fn options(profile: Profile) -> Options {

@@ -197,6 +197,7 @@ pub(crate) const fn is_passing(reason: DropReason) -> bool {
     matches!(
         reason,
         DropReason::StoreUnavailable
+            | DropReason::DiskFull
             | DropReason::Contention
             | DropReason::LeaseOver
             | DropReason::ParkingFull
@@ -590,12 +591,9 @@ mod tests {
         let next = flows.on_outcome(Time(2), sent.tag, 1, translated(&sent, externals[1], inside));
         assert_eq!(properties(&flows), ["N4", "N2"]);
         let answer = flows.packet(next.unwrap(), 0).remove(0);
-        flows.on_outcome(
-            Time(3),
-            answer.tag,
-            1,
-            PacketOutcome::Dropped(DropReason::StoreUnavailable),
-        );
+        for reason in [DropReason::StoreUnavailable, DropReason::DiskFull] {
+            flows.on_outcome(Time(3), answer.tag, 1, PacketOutcome::Dropped(reason));
+        }
         flows.on_outcome(Time(3), answer.tag, 1, PacketOutcome::Dropped(DropReason::NoState));
         flows.on_outcome(Time(3), answer.tag, 1, translated(&answer, externals[0], externals[0]));
         flows.on_outcome(Time(4), UNSOLICITED, 1, translated(&answer, externals[0], inside));
