@@ -202,7 +202,8 @@ impl Cluster {
         };
         let map = self.map();
         let is_safe = |shard| {
-            self.leader(shard).is_some_and(|ShardStatus { voters, changing, .. }| {
+            let leader = self.leader(shard).filter(|status| !self.is_deposed(status));
+            leader.is_some_and(|ShardStatus { voters, changing, .. }| {
                 !changing && voters.len() >= usize::from(REPLICAS) && voters.iter().all(alive)
             })
         };
@@ -212,6 +213,13 @@ impl Cluster {
         // An order for two replicas may be on its way, and two do not survive the loss of one.
         let keeps_three = self.wanted_replicas >= REPLICAS;
         all_there && keeps_three && !self.has_leaving_node() && all_shards().all(is_safe)
+    }
+
+    /// Returns whether a voter knows a later term than this leader. The group may then have other
+    /// voters than the leader believes.
+    fn is_deposed(&self, leader: &ShardStatus) -> bool {
+        let status_of = |voter: &NodeId| self.process_of(*voter)?.status(leader.shard);
+        leader.voters.iter().filter_map(status_of).any(|status| status.term > leader.term)
     }
 
     /// Returns whether a node that was told to leave still runs. The map shows that only later, and
