@@ -123,10 +123,12 @@ const CASES: &[Case] = &[
          && cmp $DIR/ftp.$$ $DIR/ftp/file",
     ),
     inside("a large ping (ping)", "ping", "ping -c 15 -i 0.2 -s 3000 -I $CLIENT $SERVER"),
+    // By default all probes leave in one burst, which a killed node or a router's limit of ICMP
+    // errors can lose as a whole. So each probe waits for the one before.
     inside(
         "the way, hop by hop (traceroute)",
         "traceroute",
-        "traceroute -n -q 2 -w 2 -m 6 $SERVER > $DIR/hops.$$; cat $DIR/hops.$$; \
+        "traceroute -n -N 1 -q 2 -w 2 -m 6 $SERVER > $DIR/hops.$$; cat $DIR/hops.$$; \
          grep -q \"$GATEWAY\" $DIR/hops.$$ && grep -q 10.3.0.254 $DIR/hops.$$",
     ),
     inside(
