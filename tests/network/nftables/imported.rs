@@ -13,6 +13,8 @@ const SITE: &str = "--outside wan=10.9.0.99/24,fd00:0::99/64 \
     --inside lan=10.9.1.99/24,fd00:1::99/64 --inside dmz=10.9.2.99/24,fd00:2::99/64";
 const CHAINS: usize = 4;
 /// Writes each packet to a TUN device, and prints whether it leaves by another one.
+/// The devices have no queueing discipline. While the kernel sends its own multicast, one would
+/// hold back a packet beyond the write, and the script would count it for the next packet.
 const FORWARD: &str = r"
 import fcntl, json, os, select, struct, subprocess
 for key in ['ipv4/ip_forward=1', 'ipv6/conf/all/forwarding=1',
@@ -23,6 +25,7 @@ links = []
 for at, name in enumerate(['wan', 'lan', 'dmz']):
     links.append(os.open('/dev/net/tun', os.O_RDWR))
     fcntl.ioctl(links[at], 0x400454ca, struct.pack('16sH22x', name.encode(), 0x1001))
+    subprocess.run(f'tc qdisc replace dev {name} root noqueue'.split(), check=True)
     for words in ['link set up', f'address add 10.9.{at}.99/24', f'address add fd00:{at}::99/64']:
         subprocess.run(f'ip {words} dev {name}'.split(), check=True)
 for at, packet in json.load(open('packets')):
@@ -162,7 +165,7 @@ fn compare(seed: u64) -> usize {
 #[test]
 #[ignore = "long: .ci/long programs"]
 fn imported_rules_pass_the_same_packets_as_nftables() {
-    if can_use(&["nft", "python3"]) {
+    if can_use(&["nft", "tc", "python3"]) {
         assert!((0..30).map(compare).sum::<usize>() > 5_000);
     }
 }
