@@ -1,6 +1,7 @@
 //! Accepts connections, and speaks TLS and HTTP/1.1 on each.
 
 use super::room::{Client, Room};
+use super::tls::Acceptor;
 use crate::limits::RETRY_PAUSE;
 use crate::limits::{HEAD_BYTES_MAX, HEAD_TIMEOUT, Limit};
 use crate::problem::{Problem, ProblemKind};
@@ -17,7 +18,6 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
-use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt;
 
 /// The first byte that a TLS client sends.
@@ -34,7 +34,7 @@ pub(super) async fn accept_all(
     listener: TcpListener,
     api: Api,
     router: Router,
-    acceptor: Option<TlsAcceptor>,
+    acceptor: Option<Acceptor>,
 ) {
     let mut room = Room::default();
     loop {
@@ -69,7 +69,7 @@ pub(super) async fn accept_all(
 /// Serves a connection until it ends. Returns the limit that has ended it, if one has.
 async fn serve(
     stream: TcpStream,
-    acceptor: Option<TlsAcceptor>,
+    acceptor: Option<Acceptor>,
     router: Router,
     client: &Client,
 ) -> Option<Limit> {
@@ -96,7 +96,7 @@ async fn serve(
 /// Makes the TLS handshake, if the server has TLS. Returns the stream, and the routes for it.
 async fn open(
     stream: TcpStream,
-    acceptor: Option<TlsAcceptor>,
+    acceptor: Option<Acceptor>,
     router: Router,
 ) -> io::Result<(Box<dyn Stream>, Router)> {
     stream.set_nodelay(true)?;

@@ -6,7 +6,6 @@
 use super::authority::{Authority, RENEWAL_MS};
 use crate::clock::now_ms;
 use crate::limits::RETRY_PAUSE;
-use crate::limits::lock;
 use crate::state::Api;
 use nearstate_control::{RecordsError, RequestError};
 use nearstate_nf_node::config::api::{ApiConfig, ApiTls};
@@ -18,12 +17,15 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use thiserror::Error;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 
 /// Pause between two looks at the files, or at the age of an issued certificate.
 const CHECK_PAUSE: Duration = Duration::from_secs(2);
@@ -109,13 +111,30 @@ pub fn check_tls_files(config: &ApiConfig) -> Result<(), TlsError> {
     if config.tls == ApiTls::Files { Identity::read(config)?.parse().map(drop) } else { Ok(()) }
 }
 
-/// The certificate for new connections. Handshakes fail while there is none.
+/// The certificate for new connections.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Certificates(Arc<Mutex<Option<Arc<CertifiedKey>>>>);
+pub(super) struct Certificates(watch::Sender<Option<Arc<CertifiedKey>>>);
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        lock(&self.0).clone()
+        self.0.borrow().clone()
+    }
+}
+
+/// Makes the server's side of TLS handshakes.
+#[derive(Clone)]
+pub(super) struct Acceptor {
+    certificates: Certificates,
+    tls: TlsAcceptor,
+}
+
+impl Acceptor {
+    /// Waits for the first certificate, and makes the handshake. The caller limits the time.
+    pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        // The server listens before it has one, and rustls would send the alert "access denied".
+        let mut current = self.certificates.0.subscribe();
+        current.wait_for(Option::is_some).await.map(drop).expect("the acceptor has a sender");
+        self.tls.accept(stream).await
     }
 }
 
@@ -126,12 +145,12 @@ enum Source {
 }
 
 impl Certificates {
-    pub(super) fn acceptor(&self) -> TlsAcceptor {
+    pub(super) fn acceptor(&self) -> Acceptor {
         let builder = ServerConfig::builder_with_provider(Arc::new(provider()));
         let builder = builder.with_safe_default_protocol_versions().expect("ring has them");
         let mut config = builder.with_no_client_auth().with_cert_resolver(Arc::new(self.clone()));
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        TlsAcceptor::from(Arc::new(config))
+        Acceptor { certificates: self.clone(), tls: TlsAcceptor::from(Arc::new(config)) }
     }
 
     /// Gets the first certificate and each later one. Ends only if the server has no TLS.
@@ -168,7 +187,7 @@ impl Certificates {
             let issued = Authority::of(api.client()).await?.issue(options);
             (issued.map_err(TlsError::issue)?.parse()?, Source::Authority { issued_ms: now_ms() })
         };
-        *lock(&self.0) = Some(Arc::new(certificate));
+        self.0.send_replace(Some(Arc::new(certificate)));
         *source = Some(new);
         tracing::info!("the API uses a new certificate");
         Ok(())

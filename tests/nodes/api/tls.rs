@@ -1,8 +1,8 @@
 //! Certificates from the cluster's authority and from files.
 
-use super::{Served, output, start};
+use super::{Served, eventually, output, start};
 use crate::process::{command, form, join};
-use std::fs;
+use std::{fs, thread};
 
 #[test]
 fn one_authority_vouches_for_all_nodes() {
@@ -47,4 +47,24 @@ fn supplied_files_are_read_again_when_they_change() {
     client.trusting(&old.cert.pem(), "n1").get("/v1/server");
     fs::write(&key, new.signing_key.serialize_pem()).unwrap();
     client.trusting(&new.cert.pem(), "n1").wait_until_served();
+}
+
+#[test]
+fn a_handshake_waits_for_the_first_certificate() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let [certificate, key] = ["api.crt", "api.key"].map(|name| directory.join(name));
+    let keys = format!("tls = \"files\"\ncertificate-file = {certificate:?}\nkey-file = {key:?}");
+    let Served { node, client } = start(directory, "n1", &form(directory), &keys);
+    eventually(|| client.try_send("GET /v1/server", "", b"").ok());
+
+    let made = rcgen::generate_simple_self_signed(["n1".into()]).unwrap();
+    let early = client.trusting(&made.cert.pem(), "n1");
+    let request = thread::spawn(move || early.try_send("GET /v1/server", "", b"").err());
+    // A command takes longer than the client's first message, so that one meets no certificate.
+    output(&node, "token create monitor");
+    fs::write(&key, made.signing_key.serialize_pem()).unwrap();
+    fs::write(&certificate, made.cert.pem()).unwrap();
+    let failure = request.join().unwrap();
+    assert!(failure.is_none(), "{failure:?}");
 }
