@@ -1,6 +1,7 @@
 //! Starts, ends and watches the durable nodes of a soak. Each process has a log of its own.
 
 use super::disks::Disk;
+use super::features::API_PORT;
 use super::history::{Process, Recorder, Sample};
 use super::settings::{self, Place, Variant};
 use super::wall_clock::WallClock;
@@ -13,12 +14,15 @@ use crate::network::system_under_test::{Daemon, within};
 use crate::usage::private_bytes;
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 /// The time in which a node must get ready, as `nearstate ready` writes it.
 const READY_WITHIN: &str = "90s";
+/// The time in which the API of a ready node must listen.
+const LISTENS_WITHIN: Duration = Duration::from_secs(10);
 /// The time in which a node must end after SIGTERM.
 const EXIT_WITHIN: Duration = Duration::from_secs(30);
 
@@ -86,13 +90,16 @@ impl Node<'_> {
         Ok(())
     }
 
-    /// Waits until the node takes packets and its replicas vote.
+    /// Waits until the node takes packets, its replicas vote, and its API listens.
     pub(super) fn until_ready(&self) -> Result<(), LabError> {
         let address = format!("{}:{METRICS_PORT}", control(self.number));
         let mut command = Command::new(self.program);
         let ready = expect(command.args(["ready", "--wait", READY_WITHIN, "--metrics", &address]));
         self.process().into_iter().for_each(WallClock::unlink_memory_of);
-        ready.map(drop)
+        ready?;
+        // The API starts only when the node is ready, and clients ask each node in the routes.
+        let api = format!("{}:{API_PORT}", control(self.number));
+        within(LISTENS_WITHIN, "the API", || Ok(TcpStream::connect(&api).is_ok()))
     }
 
     pub(super) fn process(&self) -> Option<u32> {

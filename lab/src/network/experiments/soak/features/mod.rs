@@ -457,9 +457,11 @@ const NAT_RECORDS: Feature = Feature {
     ..EMPTY
 };
 
+pub(super) const API_PORT: u16 = 8443;
+
 const API: Feature = Feature {
     name: "API",
-    node_tables: |place| format!("[api]\nlisten = '{}:8443'\n", control(place.node)),
+    node_tables: |place| format!("[api]\nlisten = '{}:{API_PORT}'\n", control(place.node)),
     clients: &[Client {
         name: "API, status",
         host: Control,
