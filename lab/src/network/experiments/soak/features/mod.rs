@@ -304,7 +304,12 @@ const NAT: Feature = Feature {
     clients: &[
         download("HTTP, NAT", Clients, "$CURL --interface $FROM 192.0.2.10/file"),
         download("HTTP, forward", Servers, "$CURL 203.0.113.18/file"),
-        download("HTTP, second forward", Servers, "$CURL 203.0.113.18:8080/file"),
+        // From one address both clients could draw the same port, which is `forward-taken`.
+        download(
+            "HTTP, second forward",
+            Servers,
+            "$CURL --interface 192.0.2.11 203.0.113.18:8080/file",
+        ),
         download("HTTP, hairpin", Clients, "$CURL --interface $FROM 203.0.113.18/file"),
         Client {
             name: "DNS, NAT",
