@@ -41,12 +41,18 @@ impl Metrics {
         series.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
     }
 
-    /// Lists the node's dropped packets by reason.
+    /// Lists the node's dropped packets by reason, and again by the exact reasons of its functions.
     pub(crate) fn drops(&self) -> String {
-        let beginning = "nearstate_dropped_packets_total{reason=\"";
-        let all = self.0.lines().filter_map(|it| it.strip_prefix(beginning)?.split_once("\"} "));
-        let some = all.filter(|(_, count)| *count != "0");
-        let words = Vec::from_iter(some.map(|(reason, count)| format!("{count} {reason}")));
+        let words = Vec::from_iter(self.0.lines().filter_map(|line| {
+            let (series, count) = line.rsplit_once("\"} ").filter(|it| it.1 != "0")?;
+            let (name, reason) = series.rsplit_once("reason=\"")?;
+            if name == "nearstate_dropped_packets_total{" {
+                return Some(format!("{count} {reason}"));
+            }
+            let labels =
+                name.strip_prefix("nearstate_function_dropped_packets_total{function=\"")?;
+            Some(format!("{count} {reason} in {}", labels.split_once('"')?.0))
+        }));
         if words.is_empty() { "none".to_owned() } else { words.join(", ") }
     }
 }
@@ -200,8 +206,12 @@ mod tests {
         let text = "nearstate_dropped_packets_total{reason=\"filtered\"} 0\n\
                     nearstate_dropped_packets_total{reason=\"no-mapping\"} 10\n\
                     nearstate_dropped_packets_total{reason=\"table-full\"} 7\n\
+                    nearstate_function_dropped_packets_total\
+                    {function=\"nat\",label=\"\",reason=\"forward-taken\"} 1\n\
+                    nearstate_tenant_dropped_packets_total{reason=\"table-full\",tenant=\"a\"} 7\n\
                     nearstate_shard_entries{shard=\"1\"} 3\n";
-        assert_eq!(Metrics(text.to_owned()).drops(), "10 no-mapping, 7 table-full");
+        let drops = "10 no-mapping, 7 table-full, 1 forward-taken in nat";
+        assert_eq!(Metrics(text.to_owned()).drops(), drops);
         assert_eq!(Metrics(String::new()).drops(), "none");
     }
 }
