@@ -17,8 +17,8 @@ pub enum LabError {
     NotRoot,
     /// A required program is not installed.
     #[error(
-        "`{0}` is not installed; the script .ci/network-programs installs everything that a \
-        lab needs"
+        "`{0}` is not installed; install it (the script .ci/network-programs installs most \
+        programs that a lab needs)"
     )]
     Missing(&'static str),
     /// The lab's name is invalid.
