@@ -34,6 +34,7 @@ const ONCE_BROKEN: &[(Profile, u64, &str)] = &[
     (Profile::Packets, 27_049, "a voter lost power just after another one was told to leave"),
     (Profile::Packets, 30_014, "the check took a drop at a full disk for a lasting one"),
     (Profile::Registers, 31_470, "a kill relied on the voters that a deposed leader knew"),
+    (Profile::Registers, 33_590, "a late orchestrator stopped a new voter just after a kill"),
 ];
 
 fn options(profile: Profile) -> Options {

@@ -212,7 +212,8 @@ impl Cluster {
             && members.into_iter().all(|m| m.state == MemberState::Alive && alive(&m.id));
         // An order for two replicas may be on its way, and two do not survive the loss of one.
         let keeps_three = self.wanted_replicas >= REPLICAS;
-        all_there && keeps_three && !self.has_leaving_node() && all_shards().all(is_safe)
+        let loses_another = self.has_leaving_node() || self.may_stop_a_surplus_node();
+        all_there && keeps_three && !loses_another && all_shards().all(is_safe)
     }
 
     /// Returns whether a voter knows a later term than this leader. The group may then have other
@@ -227,6 +228,14 @@ impl Cluster {
     fn has_leaving_node(&self) -> bool {
         let mut processes = self.simulation.processes();
         processes.any(|(host, process)| process.is_leaving.get() && !self.is_visitor(host))
+    }
+
+    /// Returns whether an orchestrator runs, or may still start, a node too many. That node can
+    /// become a voter before the orchestrator stops it, and a stop waits only for a limited time.
+    fn may_stop_a_surplus_node(&self) -> bool {
+        let nodes = self.simulation.processes().filter(|(host, _)| !self.is_visitor(*host));
+        let has_too_many = nodes.count() > usize::from(self.wanted_nodes);
+        self.orchestrators.iter().any(|it| has_too_many || it.wanted_nodes > self.wanted_nodes)
     }
 
     /// Ends a process and schedules its successor, which keeps the disk if `stays`. Returns the
