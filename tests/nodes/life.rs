@@ -1,6 +1,6 @@
 //! Start, join, shutdown and failure of nodes, and their messages about it.
 
-use crate::process::{Node, PROGRAM, command, form, join, own_address, ready, start};
+use crate::process::{Node, PROGRAM, Starting, command, form, join, own_address, ready, start};
 use nearstate_placement::messages::api::ShardRole;
 use nearstate_placement::{Map, MemberState};
 use nearstate_store::{Epoch, NodeId, ShardId, Term};
@@ -182,6 +182,42 @@ fn when_one_of_two_nodes_leaves_the_other_continues_alone() {
     assert!(alone.shards.iter().all(|shard| shard.replicas == [second.id]), "{alone:?}");
     let _third = start(directory, "n3.toml", &join(directory, "n3", &second.listen));
     settled(&second, 2);
+}
+
+/// The signal arrives between the admission and the ready line, when the founder makes the second
+/// node a voter.
+#[test]
+fn a_node_that_is_told_to_end_during_its_join_costs_no_shard_its_majority() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let first = start(directory, "n1.toml", &form(directory));
+    let config = join(directory, "n2", &first.listen);
+    for _ in 0..10 {
+        let second = Starting::new(directory, "n2.toml", command(directory, "n2.toml", &config));
+        second.says("state=alive");
+        second.signal(Signal::TERM);
+        let mut second = second.ready();
+        assert_eq!(second.child.wait().unwrap().code(), Some(0));
+        let shards = first.status().unwrap().shards;
+        assert!(shards.iter().all(|shard| shard.voters.len() == 1), "{shards:?}");
+    }
+    let _second = start(directory, "n2.toml", &config);
+    settled(&first, 2);
+}
+
+/// Otherwise a leader could make the node a voter just when it has decided that no group needs it.
+#[test]
+fn a_node_without_a_replica_announces_that_it_leaves() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let first = start(directory, "n1.toml", &form(directory));
+    let config = |name| join(directory, name, &first.listen);
+    let _others = ["n2", "n3"].map(|name| start(directory, &format!("{name}.toml"), &config(name)));
+    settled(&first, 3);
+    let fourth = Starting::new(directory, "n4.toml", command(directory, "n4.toml", &config("n4")));
+    fourth.says("state=alive");
+    fourth.signal(Signal::TERM);
+    assert!(fourth.says("state=leaving").contains("node=n4"));
 }
 
 #[test]

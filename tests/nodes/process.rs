@@ -127,6 +127,10 @@ impl Starting {
         line.unwrap_or_else(|| panic!("the node ended and never logged {words:?}"))
     }
 
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
     pub(crate) fn ready(self) -> Node {
         ready(&self.directory, &self.file, self.child)
     }

@@ -460,6 +460,8 @@ async fn meet_members(
 ) -> Result<Option<StartOutcome>, NodeError> {
     half.meet_members();
     tokio::select! {
+        // A member that need not wait here completes its start, so that it leaves in order.
+        biased;
         is_lost = identity.set_aside_old_files(half) => {
             Ok(is_lost?.then_some(StartOutcome::Outdated))
         }

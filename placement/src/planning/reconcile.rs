@@ -246,7 +246,10 @@ impl Group<'_> {
     fn target(&self) -> Option<Vec<NodeId>> {
         let mut target = Vec::new();
         for &node in self.wanted {
-            if self.is_voter(node) || self.status.lag_is_within(node, VOTER_LAG_MAX) {
+            // A learner that has just left still looks up to date, and would never vote.
+            let is_ready =
+                self.map.state_of(node).is_live() && self.status.lag_is_within(node, VOTER_LAG_MAX);
+            if self.is_voter(node) || is_ready {
                 target.push(node);
             } else if self.is_alive(node) {
                 return None;

@@ -5,7 +5,8 @@
 //! planner chooses other owners, and this node's placement loops transfer its groups to replicas
 //! that have caught up. This module only waits for that, for [`HANDOVER_MS_MAX`] at most. If no
 //! node can take over, it does not wait: the last node of a cluster just ends. If a group would
-//! have no quorum without this node, it also waits until the group is smaller.
+//! have no quorum without this node, it also waits until the group is smaller. That includes a
+//! group in which this node is about to become a voter.
 
 use super::leaderless_shards::names;
 use crate::service::state::control::Control;
@@ -14,7 +15,7 @@ use nearstate_placement::planning::reconcile::HANDOVER_SILENCE_MS_MAX;
 use nearstate_placement::planning::service::ClusterControl;
 use nearstate_placement::planning::stalls;
 use nearstate_placement::system::SystemCommand;
-use nearstate_placement::{Map, MemberState};
+use nearstate_placement::{Map, Member, MemberState};
 use nearstate_store::consensus::Role;
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::server::driver::Store;
@@ -130,30 +131,46 @@ fn shards_to_hand_over(store: &Store, map: &Map, me: NodeId) -> Vec<ShardId> {
     shards
 }
 
-/// Whether a group would have no quorum without this node although other voters are alive. The
-/// planner then removes this node from the group.
+/// Whether a group may have no quorum without this node, with its present voters or with its next
+/// ones. The planner then removes this node from the group.
 async fn is_needed(control: &Control) -> bool {
     let Control { me, store, view } = control;
     let map = view.map();
+    if may_be_chosen(store, &map, *me) {
+        return true;
+    }
     let heard = recent_contacts(store);
     let stalled = stalls::listed(&view.records());
     let works = |node: &NodeId| match map.state_of(*node) {
         MemberState::Suspected => stalled.contains(node),
         state => state == MemberState::Alive,
     };
-    let stays = |node: &&NodeId| **node != *me && works(node) && heard.contains(node);
+    let stays = |node: &NodeId| works(node) && heard.contains(node);
     for status in (0..).map(ShardId).map_while(|shard| store.status(shard)) {
-        let others = status.voters.iter().filter(stays).count();
-        let counts = status.voters.contains(me) && others > 0 && others * 2 <= status.voters.len();
-        if counts {
+        let wanted = map.shard(status.shard).map_or(&[][..], |placement| &placement.replicas);
+        let is_needed_next = quorum_needs(*me, wanted, stays);
+        if is_needed_next || quorum_needs(*me, &status.voters, stays) {
             // A removed replica is not told about its removal, so ask the leader.
-            let said = control.ask_status(status.shard).await;
-            if said.is_none_or(|said| said.voters.contains(me)) {
+            let Some(said) = control.ask_status(status.shard).await else { return true };
+            if said.voters.contains(me) || is_needed_next && said.learners.contains(me) {
                 return true;
             }
         }
     }
     false
+}
+
+/// Whether the planner may still choose this node as a replica, which it does at any moment until
+/// the map says that the node leaves.
+fn may_be_chosen(store: &Store, map: &Map, me: NodeId) -> bool {
+    let is_candidate = |it: &Member| it.state == MemberState::Alive && !it.replays_capture();
+    map.member(me).is_some_and(is_candidate) && has_other_members(store, map, me)
+}
+
+/// Whether these voters would have no quorum without `me`, although another one of them stays.
+fn quorum_needs(me: NodeId, voters: &[NodeId], stays: impl Fn(&NodeId) -> bool) -> bool {
+    let others = voters.iter().filter(|node| **node != me && stays(node)).count();
+    voters.contains(&me) && others > 0 && others * 2 <= voters.len()
 }
 
 /// Whether another member runs that should know. If all others leave as well, there is none.

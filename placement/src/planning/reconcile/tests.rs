@@ -216,6 +216,18 @@ fn a_newcomer_that_stopped_is_waited_for_and_never_votes() {
 }
 
 #[test]
+fn a_learner_that_has_caught_up_and_is_gone_never_votes() {
+    for state in [MemberState::Left, MemberState::Dead] {
+        let mut map = map(&[1, 2], 1, &[]);
+        map.members[1].state = state;
+        let mut model = Model::new(&[1], &[2]);
+        model.learners.insert(NodeId(2));
+        model.matched.insert(NodeId(2), model.last);
+        assert_eq!(model.settle(&map).0, [], "{state}");
+    }
+}
+
+#[test]
 fn a_leader_that_is_not_wanted_hands_over_before_it_is_voted_out() {
     let (done, _) = Model::new(&[1], &[]).settle(&map(&[2], 2, &[]));
     assert_eq!(
