@@ -46,6 +46,7 @@ pub(crate) async fn hand_over(control: &Control) -> usize {
         loop {
             // No node takes over without this command, and a change of the owner may lose it.
             is_told = is_told || store.propose(ShardId::SYSTEM, leaving.encode()).await.is_ok();
+            wait_for_contact(store, view, me).await;
             if shards_to_hand_over(store, &view.map(), me).is_empty() && !is_needed(control).await {
                 break;
             }
@@ -148,11 +149,11 @@ async fn is_needed(control: &Control) -> bool {
     let stays = |node: &NodeId| works(node) && heard.contains(node);
     for status in (0..).map(ShardId).map_while(|shard| store.status(shard)) {
         let wanted = map.shard(status.shard).map_or(&[][..], |placement| &placement.replicas);
-        let is_needed_next = quorum_needs(*me, wanted, stays);
-        if is_needed_next || quorum_needs(*me, &status.voters, stays) {
-            // A removed replica is not told about its removal, so ask the leader.
+        let is_needed_now = status.voters.contains(me) && quorum_needs(*me, &status.voters, stays);
+        if is_needed_now || quorum_needs(*me, wanted, stays) {
+            // A replica learns of its promotion late, and of its removal never, so ask the leader.
             let Some(said) = control.ask_status(status.shard).await else { return true };
-            if said.voters.contains(me) || is_needed_next && said.learners.contains(me) {
+            if said.is_changing || said.voters.contains(me) || said.learners.contains(me) {
                 return true;
             }
         }
@@ -163,14 +164,18 @@ async fn is_needed(control: &Control) -> bool {
 /// Whether the planner may still choose this node as a replica, which it does at any moment until
 /// the map says that the node leaves.
 fn may_be_chosen(store: &Store, map: &Map, me: NodeId) -> bool {
-    let is_candidate = |it: &Member| it.state == MemberState::Alive && !it.replays_capture();
+    let is_candidate = |member: &Member| {
+        matches!(member.state, MemberState::Alive | MemberState::Suspected)
+            && !member.replays_capture()
+    };
     map.member(me).is_some_and(is_candidate) && has_other_members(store, map, me)
 }
 
-/// Whether these voters would have no quorum without `me`, although another one of them stays.
-fn quorum_needs(me: NodeId, voters: &[NodeId], stays: impl Fn(&NodeId) -> bool) -> bool {
-    let others = voters.iter().filter(|node| **node != me && stays(node)).count();
-    voters.contains(&me) && others > 0 && others * 2 <= voters.len()
+/// Whether a group of these nodes and `me` has no quorum without `me`, although another one stays.
+fn quorum_needs(me: NodeId, nodes: &[NodeId], stays: impl Fn(&NodeId) -> bool) -> bool {
+    let others = nodes.iter().filter(|node| **node != me);
+    let staying = others.clone().filter(|node| stays(node)).count();
+    staying > 0 && staying * 2 <= others.count() + 1
 }
 
 /// Whether another member runs that should know. If all others leave as well, there is none.

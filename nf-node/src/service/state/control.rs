@@ -73,6 +73,9 @@ fn reported_status(me: NodeId, status: ShardStatus) -> GroupStatus {
     let behind = status.lag.iter().filter(known).map(|(_, lag)| *lag).max().unwrap_or(0);
     let last = status.applied.0.max(behind);
     let matched = status.lag.iter().filter(known).map(|(id, lag)| (*id, LogIndex(last - lag)));
+    // A leader reports the lag of all other members.
+    let members = status.lag.iter().map(|(id, _)| *id);
+    let learners = members.filter(|id| !status.voters.contains(id)).collect();
     GroupStatus {
         shard: status.shard,
         me,
@@ -81,7 +84,7 @@ fn reported_status(me: NodeId, status: ShardStatus) -> GroupStatus {
         is_owner: status.role == ShardRole::Owner,
         matched: matched.collect(),
         voters: status.voters,
-        learners: Vec::new(),
+        learners,
         last: LogIndex(last),
         is_changing: status.changing,
     }
@@ -227,12 +230,13 @@ mod tests {
             capacity: 1,
             voters: vec![NodeId(7), NodeId(8), NodeId(9)],
             changing: true,
-            lag: vec![(NodeId(8), 3), (NodeId(9), u64::MAX)],
+            lag: vec![(NodeId(8), 3), (NodeId(9), u64::MAX), (NodeId(10), u64::MAX)],
         };
         let told = reported_status(NodeId(7), status.clone());
         assert!(told.is_leader() && told.is_owner && told.is_changing);
         let lags = [7, 8, 9].map(|node| told.lag(NodeId(node)));
         assert_eq!(lags, [Some(0), Some(3), None]);
+        assert_eq!(told.learners, [NodeId(10)]);
         let follower = reported_status(NodeId(8), ShardStatus { lag: vec![], ..status });
         assert!(!follower.is_leader());
     }
