@@ -4,7 +4,7 @@
 #   docker build -t nearstate --build-arg FILES=prebuilt .   takes the files in target/image.tar
 ARG FILES=source
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update \
  && apt-get install -y --no-install-recommends cmake libclang-dev libcap2-bin ibverbs-providers
 WORKDIR /source

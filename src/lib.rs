@@ -16,7 +16,6 @@ pub use nearstate_store as store;
 ///
 /// A program with network functions of its own registers them, and then calls this before it
 /// starts any thread.
-#[must_use]
 pub fn run() -> std::process::ExitCode {
     #[cfg(feature = "rdma")]
     nearstate_store::link::rdma::verbs::survive_card_removal();

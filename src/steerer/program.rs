@@ -10,7 +10,7 @@ use super::settings_follower::Rules;
 use super::{SteerError, SteererPlan};
 use aya::Ebpf;
 use aya::maps::{Array, DevMap, HashMap, MapData, PerCpuArray};
-use aya::programs::tc::TcAttachOptions;
+use aya::programs::tc::TcAttach;
 use aya::programs::xdp::XdpMode;
 use aya::programs::{LinkOrder, ProgramError, SchedClassifier, TcAttachType, Xdp};
 use nearstate_nf_node::packet::headers::ethernet::MacAddress;
@@ -223,7 +223,8 @@ impl Program {
         if let Some(connected) = self.connected.get_mut(name) {
             connected.interface = interface;
         } else {
-            let connected = Connected { interface, _attachment: self.attach(plan, name)? };
+            let connected =
+                Connected { interface, _attachment: self.attach(plan, name, interface.index)? };
             self.connected.insert(name.to_owned(), connected);
         }
         Ok((!interface.is_up).then_some(Fault::Down))
@@ -247,24 +248,32 @@ impl Program {
         let mut hosts: Array<&mut MapData, [u32; 3]> = table(&mut self.ebpf, "hosts")?;
         let [a, b, c, d, e, f] = address;
         let address = [u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, 0, 0])];
-        hosts.set(place, [index, address[0], address[1]], 0)?;
+        hosts.set(place, &[index, address[0], address[1]], 0)?;
         let mut towards: HashMap<&mut MapData, u32, u32> = table(&mut self.ebpf, "towards")?;
-        Ok(towards.insert(index, place, 0)?)
+        Ok(towards.insert(&index, &place, 0)?)
     }
 
     /// Attaches the program that an interface needs, if it needs one.
-    fn attach(&mut self, plan: &SteererPlan, name: &str) -> Result<Option<Attachment>, SteerError> {
+    fn attach(
+        &mut self,
+        plan: &SteererPlan,
+        name: &str,
+        index: u32,
+    ) -> Result<Option<Attachment>, SteerError> {
         let is_from = plan.from.iter().any(|from| from == name);
         Ok(Some(match (self.hook, is_from) {
             (Hook::TrafficControl, true) => {
                 let program = self.classifier()?;
-                let options = TcAttachOptions::TcxOrder(LinkOrder::default());
-                let link = program.attach_with_options(name, TcAttachType::Ingress, options)?;
+                let hook = TcAttach::Tcx {
+                    attach_type: TcAttachType::Ingress,
+                    order: LinkOrder::default(),
+                };
+                let link = program.attach(index, hook)?;
                 Box::new(program.take_link(link)?)
             }
-            (Hook::GenericXdp, true) => attach_xdp(self.xdp("steer")?, name, XdpMode::Skb)?,
-            (Hook::Driver, true) => attach_xdp(self.xdp("steer")?, name, XdpMode::Driver)?,
-            (Hook::Driver, false) => match attach_xdp(self.xdp("pass")?, name, XdpMode::Driver) {
+            (Hook::GenericXdp, true) => attach_xdp(self.xdp("steer")?, index, XdpMode::Skb)?,
+            (Hook::Driver, true) => attach_xdp(self.xdp("steer")?, index, XdpMode::Driver)?,
+            (Hook::Driver, false) => match attach_xdp(self.xdp("pass")?, index, XdpMode::Driver) {
                 // An interface that already has an XDP program can receive redirected packets.
                 Err(ProgramError::SyscallError(error)) if has_program(&error.io_error) => {
                     return Ok(None);
@@ -299,7 +308,7 @@ impl Program {
         let ranges_half = 1 - self.settings.ranges_half;
         let mut table: Array<&mut MapData, [u16; 8]> = table(&mut self.ebpf, "ranges")?;
         for (at, range) in (ranges_half * RANGES_HALF..).zip(&ranges) {
-            table.set(at, range_words(range), 0)?;
+            table.set(at, &range_words(range), 0)?;
         }
         let common = ranges.partition_point(|range| range.protocol.is_none());
         let ends = roles::of(&rules.chain, self.side);
@@ -323,7 +332,7 @@ impl Program {
             table.remove(&key)?;
         }
         for key in ends.iter().take(ROLES_HALF).map(|end| role_key(end, half)) {
-            table.insert(key, 0, 0)?;
+            table.insert(&key, &0, 0)?;
             keys.push(key);
         }
         Ok(())
@@ -340,9 +349,9 @@ impl Program {
     fn publish(&mut self, settings: Settings) -> Result<(), SteerError> {
         let half = 1 - self.settings_half;
         let mut versions: Array<&mut MapData, [u32; 16]> = table(&mut self.ebpf, "versions")?;
-        versions.set(half, settings.words(), 0)?;
+        versions.set(half, &settings.words(), 0)?;
         let mut current: Array<&mut MapData, u32> = table(&mut self.ebpf, "current")?;
-        current.set(0, half, 0)?;
+        current.set(0, &half, 0)?;
         (self.settings, self.settings_half) = (settings, half);
         Ok(())
     }
@@ -385,7 +394,7 @@ fn has_program(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::BUSY | Errno::EXIST))
 }
 
-fn attach_xdp(program: &mut Xdp, name: &str, mode: XdpMode) -> Result<Attachment, ProgramError> {
-    let link = program.attach(name, mode)?;
+fn attach_xdp(program: &mut Xdp, index: u32, mode: XdpMode) -> Result<Attachment, ProgramError> {
+    let link = program.attach(index, mode)?;
     Ok(Box::new(program.take_link(link)?))
 }

@@ -26,40 +26,49 @@ macro_rules! newtype {
 newtype!(
     /// A member of the cluster: one node process with its memory. A node that restarts without its
     /// memory gets a new id (promise P6), so a `NodeId` is never used twice.
-    NodeId(u64), "node-"
+    NodeId(u64),
+    "node-"
 );
 newtype!(
     /// A fixed part of the key space, `0..slots`; the unit of steering and of rebalancing.
-    SlotId(u16), "slot-"
+    SlotId(u16),
+    "slot-"
 );
 newtype!(
     /// A Raft group with its table and log. Shard 0 is the system shard; flow shards begin at 1.
-    ShardId(u16), "shard-"
+    ShardId(u16),
+    "shard-"
 );
 newtype!(
     /// Version of the map. It only rises.
-    Epoch(u64), "epoch-"
+    Epoch(u64),
+    "epoch-"
 );
 newtype!(
     /// A Raft term.
-    Term(u64), "term-"
+    Term(u64),
+    "term-"
 );
 newtype!(
     /// A position in a shard's Raft log.
-    LogIndex(u64), "index-"
+    LogIndex(u64),
+    "index-"
 );
 newtype!(
     /// Version of an entry: the shard's count of mutations when the entry was written. It rises
     /// with every change of any entry of the shard. 48 bits are kept.
-    Version(u64), "v"
+    Version(u64),
+    "v"
 );
 newtype!(
     /// The customer that the traffic belongs to.
-    TenantId(u16), "tenant-"
+    TenantId(u16),
+    "tenant-"
 );
 newtype!(
     /// A pool of external NAT ports, divided among the slots.
-    PoolId(u8), "pool-"
+    PoolId(u8),
+    "pool-"
 );
 
 impl ShardId {

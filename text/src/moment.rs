@@ -9,7 +9,7 @@ mod zones;
 
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use std::fmt;
 use words::Fields;
 
@@ -154,11 +154,14 @@ fn unix_time(text: &str) -> Option<Result<Period, Flaw>> {
 fn resolve(fields: &Fields, now_ms: u64, zone_of_dates: Option<TimeZone>) -> Result<Period, Flaw> {
     let zone = zones::zone_of(fields)?;
     let zone = zone.or(zone_of_dates.filter(|_| fields.clock.is_none())).ok_or(Flaw::NoZone)?;
-    let date = date_of(fields, &timestamp(now_ms).to_zoned(zone.clone()))?;
-    let ms_of = |time: &Zoned| u64::try_from(time.timestamp().as_millisecond()).ok();
+    let date = date_of(fields, &timestamp(now_ms).to_zoned_datetime(zone.clone()))?;
+    let ms_of = |time: &ZonedDateTime| u64::try_from(time.timestamp().as_millisecond()).ok();
     let Some(clock) = fields.clock else {
-        zones::check_names(fields, &date.at(12, 0, 0, 0).to_zoned(zone.clone()).map_err(invalid)?)?;
-        let first = date.to_zoned(zone).map_err(invalid)?;
+        zones::check_names(
+            fields,
+            &date.at(12, 0, 0, 0).to_zoned_datetime(zone.clone()).map_err(invalid)?,
+        )?;
+        let first = date.to_zoned_datetime(zone).map_err(invalid)?;
         let first_ms = ms_of(&first).ok_or_else(out_of_range)?;
         let next = first.tomorrow().and_then(|next| next.start_of_day()).ok();
         let length_ms = next.as_ref().and_then(ms_of).map_or(DAY_MS, |next| next - first_ms);
@@ -167,7 +170,7 @@ fn resolve(fields: &Fields, now_ms: u64, zone_of_dates: Option<TimeZone>) -> Res
     // Unix time has no leap second, and repeats the second before it.
     let second = if clock.second == 60 { 59 } else { clock.second };
     let time = Time::new(clock.hour, clock.minute, second, 0).map_err(invalid)?;
-    let local = zone.to_ambiguous_zoned(DateTime::from_parts(date, time));
+    let local = zone.to_ambiguous_zoned_datetime(DateTime::from_parts(date, time));
     let time = local.unambiguous().map_err(|_| {
         let why = "the zone changes its clocks then, so this time occurs twice or never; write \
                    the offset, such as +01:00";
@@ -177,7 +180,7 @@ fn resolve(fields: &Fields, now_ms: u64, zone_of_dates: Option<TimeZone>) -> Res
     Period::of(ms_of(&time).ok_or_else(out_of_range)? + clock.ms, clock.length_ms)
 }
 
-fn date_of(fields: &Fields, now: &Zoned) -> Result<Date, Flaw> {
+fn date_of(fields: &Fields, now: &ZonedDateTime) -> Result<Date, Flaw> {
     let date = match (fields.days_ago, fields.year, fields.month, fields.day) {
         (Some(0), None, None, None) => now.date(),
         (Some(_), None, None, None) => now.date().yesterday().map_err(invalid)?,

@@ -64,7 +64,7 @@ async fn log_in(
         Ok(session) => redirect(&api, "/", &session.secret, SESSION_LIFETIME),
         Err(problem) => {
             // The link is still good if only the cluster has failed.
-            let code = Some(&*code).filter(|_| problem.kind() != ProblemKind::Unauthenticated);
+            let code = (problem.kind() != ProblemKind::Unauthenticated).then_some(&*code);
             // The visitor has no session yet, and may belong to a tenant.
             (problem.status(), login_page(code, Some(&problem.for_tenants()))).into_response()
         }

@@ -8,7 +8,6 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::sse::{self, Sse};
-use core::convert::Infallible;
 use futures::stream::{self, Stream, StreamExt};
 use serde::Serialize;
 use std::time::Duration;
@@ -90,7 +89,7 @@ async fn stream_events(
     State(api): State<Api>,
     caller: Caller,
     headers: HeaderMap,
-) -> Result<Sse<impl Stream<Item = Result<sse::Event, Infallible>>>, Problem> {
+) -> Result<Sse<impl Stream<Item = Result<sse::Event, !>>>, Problem> {
     let _permit = api.stream_permit()?;
     let changes = api.timeline().changes();
     let newest = *changes.borrow();

@@ -160,7 +160,7 @@ impl<'a> Pool<'a> {
         let place = &line.place;
         let mut result = Ok(());
         if line.words[0] == "balance" {
-            self.takes_first = Some(line).filter(|_| line.words() == ["balance", "first"]);
+            self.takes_first = (line.words() == ["balance", "first"]).then_some(line);
         }
         match line.words()[..] {
             ["balance"] | ["balance", "roundrobin" | "static-rr"] => {

@@ -92,9 +92,9 @@ fn mark_grams(entries: &[u64], block: &Block<'_>, carry: u64, marks: &mut Marks)
 #[target_feature(enable = "avx2")]
 fn mark_pairs(entries: &PairTable, block: &Block<'_>, earlier: u8, marks: &mut Marks) {
     for start in steps(block) {
-        for at in start..start + STEP_BYTES {
+        for (at, class) in (start..).zip(&mut marks.classes[start..start + STEP_BYTES]) {
             let pair = u16::from_le_bytes(*block.last(at as u8));
-            marks.classes[at] = entries[usize::from(pair)];
+            *class = entries[usize::from(pair)];
         }
     }
     let mut before = _mm256_set1_epi8(earlier as i8);

@@ -177,9 +177,9 @@ impl Spool {
             let mut length = file.metadata()?.len();
             if page.begins && self.done == 0 {
                 // A process that has died may have left half a line.
-                let mut last = [b'\n'];
+                let mut last = *b"\n";
                 length.checked_sub(1).map_or(Ok(()), |at| file.read_exact_at(&mut last, at))?;
-                if last != [b'\n'] {
+                if last != *b"\n" {
                     file.write_all(b"\n")?;
                     length += 1;
                 }

@@ -92,7 +92,7 @@ impl Place<'_> {
     pub(super) fn end(self, version: u32) {
         let ended = pair(version.wrapping_add(2), NO_EPOCH);
         let end = |head: u64| (head as u32 == version).then_some(ended);
-        let _ = self.words[VERSION].fetch_update(Ordering::SeqCst, Ordering::SeqCst, end);
+        let _ = self.words[VERSION].try_update(Ordering::SeqCst, Ordering::SeqCst, end);
     }
 
     pub(super) fn gate(self) -> Gate {
@@ -106,7 +106,7 @@ impl Place<'_> {
     /// Opens the gate if its present state allows that. Returns whether it did.
     pub(super) fn open_if(self, mut allows: impl FnMut(Gate) -> bool) -> bool {
         let open = |word| allows(Gate::from_word(word)).then_some(Gate::Open.to_word());
-        self.words[GATE].fetch_update(Ordering::SeqCst, Ordering::Acquire, open).is_ok()
+        self.words[GATE].try_update(Ordering::SeqCst, Ordering::Acquire, open).is_ok()
     }
 
     /// Returns the sequence number after the last plain segment that the program has seen.
@@ -193,6 +193,6 @@ impl<'a> FlowMap<'a> {
         let shift = TAG_BITS * way;
         let with_tag = |tags| Some(tags & !(0xffff << shift) | u64::from(home.tag) << shift);
         let tags = &self.0.tags.words()[home.set];
-        tags.fetch_update(Ordering::Release, Ordering::Relaxed, with_tag).ok().map(|_| place)
+        tags.try_update(Ordering::Release, Ordering::Relaxed, with_tag).ok().map(|_| place)
     }
 }

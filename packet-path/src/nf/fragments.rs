@@ -445,8 +445,7 @@ impl Record {
             *place = new;
             return true;
         }
-        for at in 0..RANGES_MAX {
-            let range = &mut self.ranges[at];
+        for range in &mut self.ranges {
             if range.to == new.from || new.to == range.from {
                 let from = range.from.min(new.from);
                 let to = range.to.max(new.to);

@@ -18,8 +18,7 @@ use core::time::Duration;
 use flate2::read::MultiGzDecoder;
 pub use link::LinkType;
 use nearstate_store::host::own_files::RunFiles;
-use pcap_file::PcapError;
-use pcap_file::pcap::{PcapPacket, PcapWriter};
+use pcap_file::pcap::{PcapPacket, PcapWriteError, PcapWriter};
 use records::{Fault, Record, Records, Source};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -413,8 +412,10 @@ impl CaptureWriter {
     pub fn write(&mut self, time_ns: u64, bytes: &[u8]) -> Result<(), CaptureError> {
         let time_ns = time_ns.min(TIME_NS_MAX);
         let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-        let packet = PcapPacket::new(Duration::from_nanos(time_ns), len, bytes);
-        self.writer.write_packet(&packet).map_err(|error| write_error(error, &self.path))?;
+        PcapPacket::new(Duration::from_nanos(time_ns), len, bytes)
+            .map_err(PcapWriteError::from)
+            .and_then(|packet| self.writer.write_packet(&packet))
+            .map_err(|error| write_error(error, &self.path))?;
         Ok(())
     }
 
@@ -423,14 +424,14 @@ impl CaptureWriter {
     /// # Errors
     /// If writing fails.
     pub fn finish(self) -> Result<(), CaptureError> {
-        let mut sink = self.writer.into_writer();
+        let mut sink = self.writer.into_inner();
         sink.flush().map_err(|source| CaptureError::Io { action: "write", path: self.path, source })
     }
 }
 
-fn write_error(error: PcapError, path: &Path) -> CaptureError {
+fn write_error(error: PcapWriteError, path: &Path) -> CaptureError {
     let source = match error {
-        PcapError::IoError(source) => source,
+        PcapWriteError::Io(source) | PcapWriteError::FieldWriteFailed(_, source) => source,
         other => io::Error::other(other),
     };
     CaptureError::Io { action: "write", path: path.to_owned(), source }

@@ -57,7 +57,7 @@ fn check_replaceable(file: &File) -> io::Result<()> {
     if !metadata.is_file() || metadata.len() == 0 {
         return Ok(());
     }
-    let ours = PcapWriter::new(Vec::new()).map_err(io::Error::other)?.into_writer();
+    let ours = PcapWriter::new(Vec::new()).map_err(io::Error::other)?.into_inner();
     let mut found = vec![0; ours.len()];
     if file.read_exact_at(&mut found, 0).is_ok() && found == ours {
         return Ok(());

@@ -24,7 +24,7 @@ const REDIRECT: i32 = 51;
 /// `registers` has the source in its upper half, and the destination in the lower.
 fn instruction(code: u8, registers: u8, off: i16, imm: i32) -> bpf_insn {
     let _bitfield_1 = bpf_insn::new_bitfield_1(registers & 0xf, registers >> 4);
-    bpf_insn { code, _bitfield_align_1: [], _bitfield_1, off, imm }
+    bpf_insn { code, _bitfield_1, off, imm }
 }
 
 /// `redirect_map(&sockets, context->rx_queue_index, XDP_PASS)`.

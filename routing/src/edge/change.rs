@@ -207,7 +207,7 @@ impl<'a> Entry<'a> {
 }
 
 pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("all lengths are known")
+    postcard::to_vec(value).expect("all lengths are known")
 }
 
 /// Returns a hash that all releases agree on.

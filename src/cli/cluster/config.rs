@@ -218,6 +218,7 @@ pub(in crate::cli) async fn run(command: &ConfigCommand) -> CommandResult {
 }
 
 /// Makes a change that may cancel a timed rollback, and prints its report.
+#[expect(clippy::result_large_err, reason = "releases have these variants")]
 async fn replace(
     client: &ClusterClient,
     query: &Query,

@@ -9,7 +9,6 @@
 //! memory is allocated for the body. After a format error the rest of the stream is ignored,
 //! because the start of the next frame is unknown. This file opens no sockets.
 
-use core::convert::Infallible;
 use rkyv::util::AlignedVec;
 use thiserror::Error;
 
@@ -97,7 +96,7 @@ pub enum FrameError {
 pub fn encode(kind: FrameKind, id: u64, body: &[u8], out: &mut Vec<u8>) {
     let Ok(()) = encode_with(kind, id, out, |out| {
         out.extend_from_slice(body);
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     });
 }
 

@@ -17,7 +17,7 @@ pub(crate) type Holder = u128;
 /// The blocks of a holder with their numbers, in the order in which the holder got them. They are
 /// stored together, because a port is picked among all of them. Most holders have one block, which
 /// is stored in place.
-pub(crate) type HeldBlocks = SmallVec<[(u32, Block); 1]>;
+pub(crate) type HeldBlocks = SmallVec<(u32, Block), 1>;
 
 #[derive(Clone, Debug)]
 struct HolderBlocks {

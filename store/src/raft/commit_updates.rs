@@ -31,14 +31,13 @@ struct Merging<S, R, W, N> {
     delay: Pin<Box<Sleep>>,
 }
 
-/// Drops each request that `may_wait` if one that `replaces` it follows soon. Returns the remaining
-/// requests, each with the number of requests that it stands for.
+/// Drops each request that `may_wait` if one that `replaces` it follows soon.
 pub(super) fn merge_commit_updates<'s, R: Send + 's>(
     requests: impl Stream<Item = R> + Unpin + Send + 's,
     may_wait: impl Fn(&R) -> bool + Send + 's,
     is_needed: impl Fn(&R) -> bool + Send + 's,
     replaces: fn(&R, &R) -> bool,
-) -> impl Stream<Item = (R, usize)> + Send + 's {
+) -> impl Stream<Item = R> + Send + 's {
     let delay = Box::pin(sleep_until(Instant::now() + MERGE_DELAY));
     let start = Merging { requests: Some(requests), may_wait, is_needed, next: None, delay };
     stream::unfold(start, move |mut state| async move {
@@ -47,7 +46,6 @@ pub(super) fn merge_commit_updates<'s, R: Send + 's>(
             Some(next) => next,
             None => requests.as_mut()?.next().await?,
         };
-        let mut merged = 1;
         let mut since = None;
         while may_wait(&request)
             && let Some(more) = requests
@@ -72,10 +70,7 @@ pub(super) fn merge_commit_updates<'s, R: Send + 's>(
                 }
             };
             match following {
-                Some(following) if replaces(&following, &request) => {
-                    request = following;
-                    merged += 1;
-                }
+                Some(following) if replaces(&following, &request) => request = following,
                 Some(following) => {
                     *next = Some(following);
                     break;
@@ -83,7 +78,7 @@ pub(super) fn merge_commit_updates<'s, R: Send + 's>(
                 None => *requests = None,
             }
         }
-        Some(((request, merged), state))
+        Some((request, state))
     })
 }
 
@@ -112,7 +107,7 @@ mod tests {
         for end in [7, 8] {
             let began = Instant::now();
             sender.unbounded_send((end, 0)).unwrap();
-            assert_eq!(merged.next().await, Some(((end, 0), 1)));
+            assert_eq!(merged.next().await, Some((end, 0)));
             assert_eq!(began.elapsed() >= LONG_DELAY, end == 8);
         }
     }
@@ -126,18 +121,14 @@ mod tests {
             requests.iter().for_each(|request| sender.unbounded_send(*request).unwrap());
         };
         send(&[(7, 2), (7, 0), (7, 0), (9, 2), (9, 0)]);
-        assert_eq!(merge_commit_updates.next().await, Some(((7, 2), 1)));
-        assert_eq!(
-            merge_commit_updates.next().await,
-            Some(((9, 2), 3)),
-            "includes both commit updates"
-        );
-        assert_eq!(merge_commit_updates.next().await, Some(((9, 0), 1)), "no request follows");
+        assert_eq!(merge_commit_updates.next().await, Some((7, 2)));
+        assert_eq!(merge_commit_updates.next().await, Some((9, 2)), "includes both commit updates");
+        assert_eq!(merge_commit_updates.next().await, Some((9, 0)), "no request follows");
         send(&[(9, 0), (3, 1), (4, 0)]);
         drop(sender);
-        assert_eq!(merge_commit_updates.next().await, Some(((9, 0), 1)), "another position");
-        assert_eq!(merge_commit_updates.next().await, Some(((3, 1), 1)));
-        assert_eq!(merge_commit_updates.next().await, Some(((4, 0), 1)), "the last one");
+        assert_eq!(merge_commit_updates.next().await, Some((9, 0)), "another position");
+        assert_eq!(merge_commit_updates.next().await, Some((3, 1)));
+        assert_eq!(merge_commit_updates.next().await, Some((4, 0)), "the last one");
         assert_eq!(merge_commit_updates.next().await, None);
     }
 }

@@ -9,13 +9,13 @@ use crate::net::messages::{
 use crate::payload::Payload;
 use openraft::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::impls::leader_id_std::LeaderId;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
 use openraft::vote::leader_id_std::CommittedLeaderId;
 use openraft::{EmptyNode, EntryPayload, Membership, StoredMembership};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) type Group = Membership<u64, EmptyNode>;
-pub(super) type StoredGroup = StoredMembership<CommittedLeaderId<u64>, u64, EmptyNode>;
+pub(super) type StoredGroup = StoredMembership<CommittedLeaderId<u64>, Group>;
 
 pub(super) fn log_id(at: Position) -> LogIdOf<Types> {
     LogIdOf::<Types>::new(CommittedLeaderId::new(at.term), at.index)
@@ -113,27 +113,47 @@ pub(super) fn append_request(append: Append) -> Option<AppendEntriesRequest<Type
     })
 }
 
-pub(super) fn appended(response: &AppendEntriesResponse<Types>) -> Appended {
-    match response {
-        AppendEntriesResponse::Success => Appended::Success,
-        AppendEntriesResponse::PartialSuccess(at) => Appended::Partial(at.as_ref().map(position)),
-        AppendEntriesResponse::Conflict => Appended::Conflict,
-        AppendEntriesResponse::HigherVote(vote) => Appended::Newer(ballot(vote)),
+/// The part of the log that an append covers.
+#[derive(Clone, Copy)]
+pub(super) struct Span {
+    /// The entry before the append.
+    prev: Option<LogIdOf<Types>>,
+    /// The last entry of the append, or `prev` if it has none.
+    pub(super) last: Option<LogIdOf<Types>>,
+}
+
+impl Span {
+    pub(super) fn of(request: &AppendEntriesRequest<Types>) -> Self {
+        let prev = request.prev_log_id;
+        Self { prev, last: request.entries.last().map(|entry| entry.log_id).or(prev) }
     }
 }
 
-pub(super) fn append_response(appended: &Appended) -> AppendEntriesResponse<Types> {
-    match appended {
-        Appended::Success => AppendEntriesResponse::Success,
-        Appended::Partial(at) => AppendEntriesResponse::PartialSuccess(at.map(log_id)),
-        Appended::Conflict => AppendEntriesResponse::Conflict,
-        Appended::Newer(ballot) => AppendEntriesResponse::HigherVote(vote(ballot)),
+/// Drops the hint of a conflict, for which the messages have no field.
+pub(super) fn appended(result: &AppendResult<Types>, span: Span) -> Appended {
+    match result {
+        Ok(at) if *at == span.last => Appended::Success,
+        Ok(at) => Appended::Partial(at.as_ref().map(position)),
+        Err(AppendError::Conflict { .. }) => Appended::Conflict,
+        Err(AppendError::HigherVote(vote)) => Appended::Newer(ballot(vote)),
     }
 }
 
-pub(super) fn vote_request(ask: &AskVote) -> VoteRequest<Types> {
+/// Returns `None` for a conflict before the start of the log.
+pub(super) fn append_result(appended: &Appended, span: Span) -> Option<AppendResult<Types>> {
+    Some(match appended {
+        Appended::Success => Ok(span.last),
+        Appended::Partial(at) => Ok(at.map(log_id)),
+        Appended::Conflict => Err(AppendError::Conflict { log_id: span.prev?, hint: None }),
+        Appended::Newer(ballot) => Err(AppendError::HigherVote(vote(ballot))),
+    })
+}
+
+/// `own` is the vote of the node that is asked. The message does not name the leader that made an
+/// offer, so it counts as that node's leader. A later leader has a term that refuses the candidate.
+pub(super) fn vote_request(ask: &AskVote, own: VoteOf<Types>) -> VoteRequest<Types> {
     let mut request = VoteRequest::new(vote(&ask.ballot), ask.last_log.map(log_id));
-    request.leadership_transfer = ask.transfer;
+    request.leadership_transfer_from = ask.transfer.then_some(own);
     request
 }
 
@@ -141,7 +161,7 @@ pub(super) fn vote_to_wire(request: &VoteRequest<Types>, pre: bool, orphaned: bo
     AskVote {
         ballot: ballot(&request.vote),
         last_log: request.last_log_id.as_ref().map(position),
-        transfer: request.leadership_transfer,
+        transfer: request.leadership_transfer_from.is_some(),
         pre,
         orphaned,
     }

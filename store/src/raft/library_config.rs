@@ -11,7 +11,9 @@ pub(super) fn of(setup: &ReplicaSetup) -> Result<Config, openraft::ConfigError> 
     let Timing { heartbeat_ms, election_min_ms, election_max_ms, .. } = setup.timing;
     Config {
         cluster_name: setup.shard.to_string(),
-        // Heartbeats are sent on request only. This interval limits how late an answer may arrive.
+        // Heartbeats are sent on request only (see [`crate::shard::heartbeat`]).
+        enable_tick: false,
+        // This interval limits how late an answer may arrive.
         heartbeat_interval: heartbeat_ms.max(repeat_period(&setup.timing).as_millis() as u64),
         election_timeout_min: election_min_ms,
         election_timeout_max: election_max_ms,
@@ -34,7 +36,7 @@ pub(super) fn of(setup: &ReplicaSetup) -> Result<Config, openraft::ConfigError> 
         // A removed leader would otherwise hand over by itself, without waiting for its lease.
         // `change_voters` never removes a node that leads.
         removed_leader_step_down: StepDownPolicy::Never,
-        backoff: "20ms".to_string(),
+        backoff: Some("20ms".to_string()),
         ..Config::default()
     }
     .validate()

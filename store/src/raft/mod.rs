@@ -285,7 +285,7 @@ impl Replica {
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
                 Err(ChangeError::NotMember(self.node))
             }
-            Err(RaftError::Fatal(error)) => Err(ChangeError::Other(error.to_string())),
+            Err(error) => Err(ChangeError::Other(error.to_string())),
         }
     }
 
@@ -328,8 +328,9 @@ impl Replica {
                 })?;
             }
         }
+        let span = convert::Span::of(&request);
         let answer = self.raft.append_entries(request).await.map_err(|_| NotServed::Stopped)?;
-        Ok(convert::appended(&answer))
+        Ok(convert::appended(&answer, span))
     }
 
     /// Receives a chunk of a snapshot. After the last chunk it installs the snapshot and returns
@@ -457,7 +458,7 @@ impl Replica {
             last_log: metrics.last_log_index.map(LogIndex),
             applied: metrics.last_applied.map(|at| LogIndex(at.index)),
             voters: group.voter_ids().map(NodeId).collect(),
-            learners: group.learner_ids().map(NodeId).collect(),
+            learners: group.non_write_voter_ids().map(NodeId).collect(),
             matched: matched
                 .map(|(node, at)| (NodeId(*node), at.map(|at| LogIndex(at.index))))
                 .collect(),

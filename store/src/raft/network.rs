@@ -4,8 +4,9 @@
 //! in chunks with a checksum.
 
 use super::commit_updates::merge_commit_updates;
+use super::convert::Span;
 use super::full_members::FullMembers;
-use super::pipeline::{InFlight, pipelined};
+use super::pipeline::pipelined;
 use super::repeated_heartbeats::RepeatedHeartbeats;
 use super::replica_reads::ReplicaReads;
 use super::snapshots::Content;
@@ -21,13 +22,13 @@ use crate::raft::lost_members::LostMembers;
 use crate::types::{NodeId, ShardId};
 use core::time::Duration;
 use futures::{Stream, StreamExt};
-use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
+use openraft::alias::{SnapshotMetaOf, SnapshotOf, VoteOf};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use std::io;
@@ -86,27 +87,21 @@ fn unexpected(response: &Response) -> RPCError<Types> {
     }
 }
 
-fn append_answer(
-    answer: Result<Response, CallError>,
-) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+type AppendAnswer = Result<AppendResult<Types>, RPCError<Types>>;
+
+fn append_answer(answer: Result<Response, CallError>, span: Span) -> AppendAnswer {
     match answer {
-        Ok(Response::Append(appended)) => Ok(convert::append_response(&appended)),
+        Ok(Response::Append(appended)) => convert::append_result(&appended, span)
+            .ok_or_else(|| RPCError::Network(NetworkError::from_string("conflict before the log"))),
         Ok(other) => Err(unexpected(&other)),
-        Err(_) if mutant::is(Mutant::CommitsWithoutQuorum) => Ok(AppendEntriesResponse::Success),
+        Err(_) if mutant::is(Mutant::CommitsWithoutQuorum) => Ok(Ok(span.last)),
         Err(error) => Err(rpc_error(&error)),
     }
 }
 
-type End = Option<LogIdOf<Types>>;
-type Appending = (Result<AppendEntriesResponse<Types>, RPCError<Types>>, End);
-
 /// Returns whether the follower accepted all entries of an append.
-fn is_whole((answer, _): &Appending, last: &End) -> bool {
-    match answer {
-        Ok(AppendEntriesResponse::Success) => true,
-        Ok(AppendEntriesResponse::PartialSuccess(at)) => at == last,
-        _ => false,
-    }
+fn is_whole(answer: &AppendAnswer, span: &Span) -> bool {
+    matches!(answer, Ok(Ok(at)) if *at == span.last)
 }
 
 impl PeerClient {
@@ -131,7 +126,7 @@ impl PeerClient {
         }
         // This is also true if the leader asked for the election. Voters are then only more
         // careful.
-        let orphaned = rpc.leadership_transfer
+        let orphaned = rpc.leadership_transfer_from.is_some()
             && self.lost_leader_term.load(Ordering::SeqCst) + 1 == rpc.vote.leader_id.term;
         let request = Request::Vote(self.shard, convert::vote_to_wire(&rpc, pre, orphaned));
         match self.call(&request, option.hard_ttl()).await? {
@@ -155,7 +150,8 @@ impl PeerClient {
         &self,
         rpc: &AppendEntriesRequest<Types>,
         ttl: Duration,
-    ) -> impl Future<Output = Result<AppendEntriesResponse<Types>, RPCError<Types>>> + use<> {
+    ) -> impl Future<Output = AppendAnswer> + use<> {
+        let span = Span::of(rpc);
         let mut sent = None;
         let mut heartbeat = None;
         let asked = (!self.absent.contains(self.target)).then(|| {
@@ -170,7 +166,7 @@ impl PeerClient {
         let repeats = self.repeats.clone();
         async move {
             match asked {
-                None => Ok(AppendEntriesResponse::Success),
+                None => Ok(Ok(span.last)),
                 Some(Ok(pending)) => {
                     let answer = pending.within(ttl).await;
                     if let (Some(sent), Ok(Response::Append(appended))) = (sent, &answer) {
@@ -186,7 +182,7 @@ impl PeerClient {
                         ) => repeats.note(target, heartbeat),
                         _ => {}
                     }
-                    append_answer(answer)
+                    append_answer(answer, span)
                 }
                 Some(Err(error)) => Err(rpc_error(&error)),
             }
@@ -254,7 +250,7 @@ impl RaftNetworkV2<Types> for PeerClient {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> AppendAnswer {
         self.send_append(&rpc, call_timeout(&self.timing, option.hard_ttl())).await
     }
 
@@ -262,21 +258,12 @@ impl RaftNetworkV2<Types> for PeerClient {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendAnswer>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let ttl = call_timeout(&self.timing, option.hard_ttl());
         let client: &'s Self = self;
-        let in_flight = InFlight::none();
-        let last = |rpc: &AppendEntriesRequest<Types>| {
-            rpc.entries.last().map_or(rpc.prev_log_id, |entry| Some(entry.log_id))
-        };
-        let noted = in_flight.clone();
-        let asked = input.inspect(move |rpc| noted.note(last(rpc)));
         // A caller may wait for the answer if the previous entry is not committed yet.
         let may_wait = |rpc: &AppendEntriesRequest<Types>| {
             rpc.entries.is_empty() && rpc.leader_commit >= rpc.prev_log_id
@@ -289,21 +276,9 @@ impl RaftNetworkV2<Types> for PeerClient {
             let commit = rpc.leader_commit.as_ref().map(convert::position);
             client.reads.as_ref().is_none_or(|reads| reads.awaits_report(client.target, commit))
         };
-        let sent =
-            merge_commit_updates(asked, may_wait, is_needed, replaces).map(move |(rpc, merged)| {
-                let prev = rpc.prev_log_id;
-                let answer = client.send_append(&rpc, ttl);
-                (last(&rpc), merged, async move { (answer.await, prev) })
-            });
-        let answers =
-            pipelined(sent, in_flight, is_whole).map(|((answer, prev), last)| match answer {
-                Ok(AppendEntriesResponse::Conflict) if prev.is_none() => {
-                    Err(RPCError::Network(NetworkError::from_string("conflict before the log")))
-                }
-                Ok(answer) => Ok(answer.into_stream_result(prev, last)),
-                Err(error) => Err(error),
-            });
-        let answers: BoxStream<'s, _> = Box::pin(answers);
+        let sent = merge_commit_updates(input, may_wait, is_needed, replaces)
+            .map(move |rpc| (Span::of(&rpc), client.send_append(&rpc, ttl)));
+        let answers: BoxStream<'s, _> = Box::pin(pipelined(sent, is_whole));
         Box::pin(async move { Ok(answers) })
     }
 

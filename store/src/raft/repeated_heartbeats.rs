@@ -31,7 +31,7 @@ use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
 
 /// One value for each voter. Groups of the usual sizes need no allocation.
-type ByVoter<T> = SmallVec<[T; 5]>;
+type ByVoter<T> = SmallVec<T, 5>;
 
 /// Returns how long heartbeats are repeated after an append of the library. At most a third of the
 /// shortest election timeout, because the library counts that from the last append it accepted.

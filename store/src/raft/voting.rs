@@ -18,7 +18,6 @@ use crate::host::clock::boot_now;
 use crate::net::messages::{AskVote, Ballot, NotServed, Position, Voted};
 use crate::types::{NodeId, Term, Time};
 use core::sync::atomic::{AtomicU64, Ordering};
-use core::time::Duration;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
@@ -89,22 +88,10 @@ impl Replica {
         Time(self.voting.last_contact.load(Ordering::SeqCst)).plus_ms(self.lease_ms)
     }
 
-    /// Returns whether this node received a message from a leader within this time.
-    pub(crate) fn has_heard_leader_within(&self, time: Duration, now: Time) -> bool {
-        let heard = Time(self.voting.last_contact.load(Ordering::SeqCst));
-        now.since_ns(heard) <= u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
-    }
-
     /// Sends a heartbeat, if this node leads.
     pub(crate) async fn send_heartbeat(&self) {
         // An error means that the group has stopped.
         let _ = self.raft.trigger().heartbeat().await;
-    }
-
-    /// Starts or stops the library's own timer, which also sends heartbeats and starts elections
-    /// (see [`crate::shard::heartbeat`]).
-    pub(crate) fn set_library_timer(&self, runs: bool) {
-        self.raft.runtime_config().tick(runs);
     }
 
     fn leader_lease_is_over(&self) -> bool {
@@ -158,7 +145,8 @@ impl Replica {
     }
 
     async fn vote_by_library(&self, ask: AskVote) -> Result<Voted, NotServed> {
-        let request = convert::vote_request(&ask);
+        let own = self.raft.server_metrics().borrow_watched().vote;
+        let request = convert::vote_request(&ask, own);
         let answer = if ask.pre {
             self.raft.pre_vote(request).await
         } else {

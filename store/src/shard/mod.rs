@@ -38,7 +38,7 @@ use crate::batch::{is_batch, stamp};
 use crate::consensus::{CallError, ChangeError, ShardStatus, Timing};
 use crate::flow::move_board::MoveBoard;
 use crate::flow::{move_steps, pool_change};
-use crate::host::clock::{boot_now, wall_ms};
+use crate::host::clock::{boot_now, wall_ms, whole_beats};
 use crate::host::lock::lock;
 use crate::host::suspension::{ClockPair, SuspensionCheck};
 use crate::mutant::{self, Mutant};
@@ -495,10 +495,9 @@ impl Shard {
                 None => {
                     self.step_down(&mut announced);
                     heartbeats.repeated.clear();
-                    let status = self.status();
-                    let wait = self.check_leader(&status);
-                    self.publish(status);
-                    (true, wait)
+                    self.publish(self.status());
+                    // All followers of a node publish at the same moments.
+                    (true, heartbeat::until_next(now, whole_beats(STATUS_EVERY)))
                 }
             };
             let must_pause = quorum_check.must_pause(now, check.leading.as_ref());

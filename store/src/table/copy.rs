@@ -66,7 +66,7 @@ impl<M: Words> Writer<M> {
             copy.next += 1;
         }
         let is_through = copy.next >= all;
-        self.copy = Some(copy).filter(|_| !is_through);
+        self.copy = (!is_through).then_some(copy);
         is_through
     }
 

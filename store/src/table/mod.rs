@@ -72,7 +72,7 @@ impl GenerationCell {
         for at in header::HELD..header::WORDS {
             // The writer may set a slot of the same word at this time.
             let change = |word| Some(word & u64::from(u32::MAX) | generation << 32);
-            let _ = self.0.word(at).fetch_update(Ordering::Release, Ordering::Relaxed, change);
+            let _ = self.0.word(at).try_update(Ordering::Release, Ordering::Relaxed, change);
         }
     }
 }

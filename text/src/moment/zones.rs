@@ -2,7 +2,7 @@
 
 use super::words::Fields;
 use super::{Flaw, invalid};
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use jiff::tz::{Offset, TimeZone};
 
 /// An abbreviation with one meaning.
@@ -95,7 +95,7 @@ pub(super) fn zone_of(fields: &Fields) -> Result<Option<TimeZone>, Flaw> {
 }
 
 /// Checks that the name of the zone fits the written offset and the season.
-pub(super) fn check_names(fields: &Fields, time: &Zoned) -> Result<(), Flaw> {
+pub(super) fn check_names(fields: &Fields, time: &ZonedDateTime) -> Result<(), Flaw> {
     let Some(name) = fields.zone.as_deref().filter(|name| !is_shared(name)) else { return Ok(()) };
     let at = time.timestamp();
     if fields.offset_s.is_some() {

@@ -37,6 +37,7 @@ impl SetChange {
     ///
     /// # Errors
     /// If there is no such set, or no node answers.
+    #[expect(clippy::result_large_err, reason = "releases have these variants")]
     pub async fn prepare(
         self,
         client: &ClusterClient,

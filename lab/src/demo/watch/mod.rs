@@ -149,7 +149,7 @@ impl Watch {
     }
 
     /// Moves packets until an error or a signal.
-    fn play(&mut self, link: &DemoLink) -> Result<core::convert::Infallible, DemoError> {
+    fn play(&mut self, link: &DemoLink) -> Result<!, DemoError> {
         loop {
             self.move_packets();
             if link.exchange(self.figures()) {

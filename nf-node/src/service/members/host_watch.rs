@@ -8,7 +8,6 @@ use crate::port::interface::Interface;
 use crate::router::layout::Layout;
 use crate::service::routing::layout_of;
 use crate::service::state::node_state::NodeState;
-use core::convert::Infallible;
 use core::time::Duration;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,12 +26,12 @@ struct Look {
 /// Watches the interfaces of a running node. Never ends.
 pub(crate) async fn run(state: &NodeState) {
     let Some(routing) = state.routing() else { return core::future::pending().await };
-    match watch(|| routing.layout(), &state.is_bypassed).await {}
+    watch(|| routing.layout(), &state.is_bypassed).await
 }
 
 /// Does the same while a node waits for others. After a boot the host has no rule yet.
-pub(crate) async fn run_before_start(config: &NodeConfig) -> Infallible {
-    let Some(router) = &config.router else { return core::future::pending().await };
+pub(crate) async fn run_before_start(config: &NodeConfig) -> ! {
+    let Some(router) = &config.router else { core::future::pending::<!>().await };
     let layout = Arc::new(layout_of(config, router));
     watch(|| layout.clone(), &AtomicBool::default()).await
 }
@@ -43,7 +42,7 @@ pub(crate) fn look_once(layout: &Layout) {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the edge: no simulation has a host")]
-async fn watch(layout: impl Fn() -> Arc<Layout>, is_bypassed: &AtomicBool) -> Infallible {
+async fn watch(layout: impl Fn() -> Arc<Layout>, is_bypassed: &AtomicBool) -> ! {
     let mut logged = BTreeSet::new();
     loop {
         let layout = layout();

@@ -8,7 +8,6 @@
 use super::node_series::Sources;
 use crate::service::members::replica_standing::obstacles_to_stop;
 use crate::service::state::metrics_listener::MetricsListener;
-use core::convert::Infallible;
 use core::time::Duration;
 use futures::StreamExt;
 use futures::future::{AbortHandle, abortable};
@@ -41,7 +40,7 @@ const TEXT_FORMAT: HeaderValue =
 pub(crate) async fn serve(
     mut listeners: watch::Receiver<MetricsListener>,
     sources: Option<Sources<'_>>,
-) -> Infallible {
+) -> ! {
     loop {
         let listener = listeners.borrow_and_update().clone();
         tokio::select! {
@@ -90,7 +89,7 @@ async fn serve_connection(stream: TcpStream, sources: Option<Sources<'_>>) {
 async fn respond(
     request: Request<Incoming>,
     sources: Option<Sources<'_>>,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+) -> Result<Response<Full<Bytes>>, !> {
     // Load balancers probe with HEAD. The library leaves the body out then.
     let method = if request.method() == Method::HEAD { &Method::GET } else { request.method() };
     let (status, text) = match (method, request.uri().path(), sources) {

@@ -190,7 +190,7 @@ fn peer_plan(peer: &EdgePeer, local: IpAddr, edge: &EdgeFile, own: &OwnSide) -> 
 /// Checks that the routing log can take a table.
 #[doc(hidden)]
 pub fn check_plan_size(table: &TablePlan) -> Result<(), TenantError> {
-    let bytes = postcard::to_extend(table, Vec::new()).map_or(usize::MAX, |it| it.len());
+    let bytes = postcard::serialized_size(table).unwrap_or(usize::MAX);
     if bytes <= TABLE_BYTES_MAX {
         return Ok(());
     }

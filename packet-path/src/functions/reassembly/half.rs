@@ -150,12 +150,12 @@ impl Half {
 
     pub(super) fn decode(bytes: &mut Bytes<'_>) -> Option<Self> {
         let [has_base, is_ambiguous, is_midstream, has_end, is_ignored] = bytes.flags()?;
-        let base = Some(u32::from_le_bytes(bytes.take()?)).filter(|_| has_base);
+        let base = has_base.then_some(u32::from_le_bytes(bytes.take()?));
         let ordered = bytes.offset()?;
         let acked = bytes.offset()?;
         let near = |word| ordered.checked_add_signed(i32::from_le_bytes(word).into());
         let kept_from = near(bytes.take()?).filter(|from| *from <= ordered)?;
-        let end = Some(near(bytes.take()?)?).filter(|_| has_end);
+        let end = has_end.then_some(near(bytes.take()?)?);
         let early = ArrayVec::new();
         let mut half = Self {
             base,

@@ -78,7 +78,8 @@ pub fn write_report(
     options.copy_from_slice(&OPTIONS);
     message[0] = REPORT;
     message[6..REPORT_BYTES].copy_from_slice(&(groups.len() as u16).to_be_bytes());
-    for (place, group) in message[REPORT_BYTES..].chunks_exact_mut(GROUP_BYTES).zip(groups) {
+    let (places, _) = message[REPORT_BYTES..].as_chunks_mut::<GROUP_BYTES>();
+    for (place, group) in places.iter_mut().zip(groups) {
         place[0] = reason as u8;
         place[4..].copy_from_slice(&group.octets());
     }

@@ -142,7 +142,7 @@ impl DetourTable {
     /// Returns whether the caller is the one packet thread that sends the probes that are due.
     pub(super) fn takes_probes(&self, now: Time, next: Time) -> bool {
         let take = |due| (due <= now.0).then_some(next.0);
-        self.next_probe.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        self.next_probe.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 
     /// Notes the time of an answer. A refusal has none, and cancels the answers before it.

@@ -334,7 +334,7 @@ impl<C: Card> CardReads<C> {
                 Err(ReadError::Busy.into())
             }
             Ok(None) if wanted.cell == NO_CELL => {
-                let now = Some((table.grant.generation, moves)).filter(|_| moves & 1 == 0);
+                let now = (moves & 1 == 0).then_some((table.grant.generation, moves));
                 let is_absent = now.is_some() && wanted.still == now;
                 wanted.still = now;
                 Ok(is_absent.then_some((None, wanted.until)))

@@ -51,7 +51,6 @@ fn append(index: u64) -> AppendEntriesRequest<Types> {
     }
 }
 
-/// More than two would make leases unsafe (see [`super::super::pipeline`]).
 #[tokio::test]
 async fn two_appends_are_in_flight_and_the_next_waits_for_an_answer() {
     let (sender, mut arrived) = mpsc::unbounded_channel();

@@ -156,7 +156,7 @@ fn read(input: &mut impl Read) -> io::Result<(u8, Vec<u8>)> {
     input.read_exact(&mut body).map(|()| (kind, body))
 }
 
-fn listen(mut input: impl Read, heard: &Mutex<Heard>) -> io::Result<std::convert::Infallible> {
+fn listen(mut input: impl Read, heard: &Mutex<Heard>) -> io::Result<!> {
     loop {
         let changes = match read(&mut input)? {
             (KEEPALIVE, _) => continue,

@@ -179,7 +179,7 @@ impl Window {
     fn admit(&self, packets: u64, arrived: u64) -> bool {
         let limit = arrived + self.lost.load(Relaxed) + WINDOW;
         let add = |sent| (sent + packets <= limit).then_some(sent + packets);
-        self.sent.fetch_update(Relaxed, Relaxed, add).is_ok()
+        self.sent.try_update(Relaxed, Relaxed, add).is_ok()
     }
 
     fn missing(&self, arrived: u64) -> u64 {

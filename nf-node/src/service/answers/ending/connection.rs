@@ -44,7 +44,7 @@ impl Arriving {
 }
 
 fn known(end: Endpoint) -> Option<SocketAddr> {
-    Some(SocketAddr::new(end.ip(), end.port)).filter(|_| end.port != 0)
+    (end.port != 0).then(|| SocketAddr::new(end.ip(), end.port))
 }
 
 /// A chain, and the entries that it reads.

@@ -78,7 +78,7 @@ impl Avoidance {
             for tenant in served.all().filter(|it| it.has_checks()) {
                 let mut outages = before.remove(&tenant.mark()).unwrap_or_default();
                 let verdicts = Verdicts::of_tenant(&known, tenant.mark());
-                let name = Some(&*tenant.name).filter(|_| !tenant.is_default());
+                let name = (!tenant.is_default()).then_some(&*tenant.name);
                 outages
                     .update(&verdicts, tenant.services())
                     .into_iter()

@@ -113,7 +113,9 @@ fn a_damaged_answer_gives_no_further_address() {
     for _ in 0..50_000 {
         let [length, places @ ..] = splitmix64(&mut seed).to_le_bytes();
         let mut bytes = whole.clone();
-        places.chunks_exact(2).for_each(|it| bytes[usize::from(it[0]) % whole.len()] = it[1]);
+        for &[at, byte] in places.as_chunks().0 {
+            bytes[usize::from(at) % whole.len()] = byte;
+        }
         bytes.truncate(length.into());
         let found = addresses_in(&bytes, &query).ok().flatten().unwrap_or_default();
         assert!(found.is_empty() || found.len() == 1 && bytes[..2] == [0, 7]);

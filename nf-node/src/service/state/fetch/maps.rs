@@ -36,7 +36,7 @@ pub(crate) struct MapFeed<'a> {
 impl MapFeed<'_> {
     /// Asks for newer maps. Never ends.
     pub(crate) async fn run(&self) {
-        for turn in 0_usize.. {
+        for turn in (0..=usize::MAX).cycle() {
             let map = self.view.map();
             let request = Request::GetMap { newer_than: map.epoch, wait_ms: MAP_WAIT_MS }.encode();
             let answer = match self.ask_peer(&map, turn, &request).await {

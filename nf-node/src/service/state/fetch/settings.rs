@@ -58,7 +58,7 @@ fn other_replicas(me: NodeId, view: &SystemView) -> Vec<NodeId> {
 
 /// Keeps the settings and records of a view up to date. Never ends.
 pub(crate) async fn run(me: NodeId, store: &Arc<Store>, view: &SystemView) {
-    for turn in 0_usize.. {
+    for turn in (0..=usize::MAX).cycle() {
         let Some(answer) = ask(me, store, view, turn).await else {
             pause(RETRY_PAUSE).await;
             continue;
