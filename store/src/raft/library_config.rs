@@ -25,6 +25,8 @@ pub(super) fn of(setup: &ReplicaSetup) -> Result<Config, openraft::ConfigError> 
         max_in_snapshot_log_to_keep: KEEP_LOGS.min(setup.compaction.entries),
         purge_batch_size: 64,
         api_channel_size: Some(4096),
+        // A single voter would elect itself before its probation begins.
+        enable_elect: false,
         enable_pre_vote: Some(true),
         broadcast_submitted_on_append: Some(true),
         // A restarted leader must not continue in its old term. Followers may have entries of that

@@ -374,7 +374,7 @@ impl Replica {
         answer.map(|accepted| accepted.is_ok()).map_err(|_| NotServed::Stopped)
     }
 
-    /// Sets whether this node stands for election when it has no leader.
+    /// Sets whether this node stands for election when it has no leader. At first it does not.
     pub(crate) fn allow_elections(&self, may: bool) {
         self.raft.runtime_config().elect(may);
     }

@@ -83,6 +83,13 @@ async fn votes(replica: &Replica, ask: AskVote) -> bool {
 }
 
 #[tokio::test]
+async fn a_replica_starts_without_elections_so_that_none_precedes_its_probation() {
+    let replica = voter(3).await;
+    assert!(!replica.raft.runtime_config().is_elect_enabled());
+    replica.stop().await;
+}
+
+#[tokio::test]
 async fn a_voter_that_has_just_heard_its_owner_refuses_to_replace_it() {
     let replica = voter(60_000).await;
     assert!(!votes(&replica, ask(true, true)).await);

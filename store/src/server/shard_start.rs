@@ -129,9 +129,7 @@ async fn start_shard(
     let refusals = transport.refusals().clone();
     let parts = ShardParts { reads, region, lease, generation, moves, refusals };
     let (shard, asked) = Shard::new(id, node, replica, parts, timing);
-    if on_probation {
-        shard.set_probation(true);
-    }
+    shard.set_probation(on_probation);
     let tasks = [
         tokio::spawn(shard.clone().watch_loop()),
         tokio::spawn(shard.clone().commit_loop(asked)),
