@@ -57,8 +57,9 @@ impl Need {
 #[must_use]
 pub fn example(name: &str) -> Option<std::path::PathBuf> {
     let test = std::env::current_exe().unwrap_or_default();
-    let program = test.ancestors().nth(2).map(|profile| profile.join("examples").join(name));
-    let program = program.filter(|program| program.exists());
+    // Cargo does not promise how deep a test is below the folder of its profile.
+    let mut places = test.ancestors().map(|folder| folder.join("examples").join(name));
+    let program = places.find(|program| program.is_file());
     if program.is_none() {
         skip(Need::Examples, format!("{name} is not built; `cargo test --workspace` builds it"));
     }
