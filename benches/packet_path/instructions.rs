@@ -65,7 +65,7 @@ impl Unit {
 struct Row {
     probe: &'static str,
     unit: Unit,
-    /// Instructions with Rust 1.95 on x86-64 with AVX2. Lower it after an improvement.
+    /// Instructions with Rust 1.100 on x86-64 with AVX2. Lower it after an improvement.
     recorded: u32,
 }
 
@@ -75,20 +75,20 @@ const fn row(probe: &'static str, unit: Unit, recorded: u32) -> Row {
 
 const ROWS: [Row; 15] = [
     row("nat44", Unit::Packet, 377),
-    row("nat64", Unit::Packet, 625),
+    row("nat64", Unit::Packet, 633),
     row("firewall", Unit::Packet, 360),
-    row("firewall6", Unit::Packet, 420),
+    row("firewall6", Unit::Packet, 428),
     row("lb", Unit::Packet, 377),
-    row("limiter", Unit::Packet, 439),
-    row("interface", Unit::Packet, 376),
-    row("routed", Unit::Packet, 1_394),
-    row("tenant", Unit::Packet, 1_371),
-    row("tenants_500", Unit::Packet, 1_383),
-    row("nat44", Unit::NewFlow, 6_000),
-    row("firewall", Unit::NewFlow, 4_451),
-    row("interface", Unit::NewFlow, 5_574),
-    row("counted", Unit::NewFlow, 4_554),
-    row("connection", Unit::Connection, 63_277),
+    row("limiter", Unit::Packet, 436),
+    row("interface", Unit::Packet, 373),
+    row("routed", Unit::Packet, 1_416),
+    row("tenant", Unit::Packet, 1_364),
+    row("tenants_500", Unit::Packet, 1_376),
+    row("nat44", Unit::NewFlow, 5_959),
+    row("firewall", Unit::NewFlow, 4_413),
+    row("interface", Unit::NewFlow, 5_576),
+    row("counted", Unit::NewFlow, 4_523),
+    row("connection", Unit::Connection, 62_278),
 ];
 
 /// Runs the probe that callgrind counts. The arguments are its name, its flows and its packets.
