@@ -13,6 +13,7 @@ pub(crate) mod holders;
 mod library_config;
 mod log_store;
 pub(crate) mod lost_members;
+mod membership;
 mod network;
 mod pipeline;
 mod repeated_heartbeats;
@@ -23,6 +24,7 @@ mod state_machine;
 mod voting;
 #[cfg(test)]
 mod voting_tests;
+mod watch;
 
 use crate::consensus::{ChangeError, Compaction, GROUP_NODES_MAX, Role, ShardStatus, Timing};
 use crate::disk::{self, DiskLog, DiskSnapshots};
@@ -40,27 +42,25 @@ use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use full_members::FullMembers;
 use network::{IncomingSnapshot, PeerClient};
-use openraft::alias::{SnapshotOf, WatchReceiverOf};
+use openraft::alias::SnapshotOf;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{
-    ChangeMembershipError, ClientWriteError, ForwardToLeader, InitializeError, RaftError,
-};
+use openraft::errors::{ClientWriteError, ForwardToLeader, InitializeError, RaftError};
 use openraft::impls::TokioRuntime;
-use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
 use openraft::raft::TransferLeaderRequest;
 use openraft::rt::deterministic_rng::DeterministicRng;
-use openraft::{ChangeMembers, EmptyNode, EntryPayload, Instant, Raft, ServerState};
+use openraft::{EmptyNode, EntryPayload, Instant, Raft, ServerState};
 use repeated_heartbeats::{AcceptedHeartbeat, RepeatedHeartbeats};
 use replica_reads::ReplicaReads;
 use shard_time::ShardTime;
 use snapshots::Content;
 use state_machine::{MachineHandle, StateMachine};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use voting::Voting;
 
 pub(crate) use log_store::LogStore;
 pub(crate) use repeated_heartbeats::{PendingHeartbeat, repeat_period};
+pub(crate) use watch::Watch;
 
 /// The library's runtime. Random numbers, such as election timeouts, are drawn from a fixed seed.
 type SeededRuntime = DeterministicRng<TokioRuntime>;
@@ -147,27 +147,6 @@ pub(crate) struct LeaderState {
     pub(crate) alone: bool,
     /// Whether an entry of this term is applied. The table then holds everything ever acknowledged.
     pub(crate) caught_up: bool,
-}
-
-/// Follows changes of the group.
-pub(crate) struct Watch {
-    server: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
-    data: WatchReceiverOf<Types, RaftDataMetrics<Types>>,
-}
-
-impl Watch {
-    /// Waits until role, leader, term or members change. Returns `false` if the group has stopped.
-    pub(crate) async fn role_changed(&mut self) -> bool {
-        self.server.changed().await.is_ok()
-    }
-
-    /// Waits until any state changes. Returns `false` if the group has stopped.
-    pub(crate) async fn anything_changed(&mut self) -> bool {
-        tokio::select! {
-            changed = self.server.changed() => changed.is_ok(),
-            changed = self.data.changed() => changed.is_ok(),
-        }
-    }
 }
 
 impl Replica {
@@ -412,10 +391,6 @@ impl Replica {
         &self.time
     }
 
-    pub(crate) fn watch(&self) -> Watch {
-        Watch { server: self.raft.server_metrics(), data: self.raft.data_metrics() }
-    }
-
     /// Returns the facts for this node's lease, if this node leads.
     pub(crate) fn leading(&self) -> Option<LeaderState> {
         let (term, alone) = {
@@ -469,39 +444,6 @@ impl Replica {
         }
     }
 
-    /// Adds a member without a vote. Returns before the member has caught up.
-    pub(crate) async fn add_learner(&self, node: NodeId) -> Result<(), ChangeError> {
-        let added = self.raft.add_learner(node.0, EmptyNode::default(), false).await;
-        added.map(|_| ()).map_err(|error| self.change_error(error))
-    }
-
-    /// Sets the voters. A voter that is not in the list leaves the group.
-    pub(crate) async fn change_voters(&self, voters: &[NodeId]) -> Result<(), ChangeError> {
-        let voters: BTreeSet<u64> = voters.iter().map(|node| node.0).collect();
-        if voters.is_empty() || voters.len() > GROUP_NODES_MAX {
-            return Err(ChangeError::Size(voters.len()));
-        }
-        // Only members may become voters: commits would wait for a voter that has not caught up.
-        let status = self.status(Time(0));
-        let is_member =
-            |id: &u64| status.voters.iter().chain(&status.learners).any(|node| node.0 == *id);
-        if let Some(stranger) = voters.iter().find(|id| !is_member(id)) {
-            return Err(ChangeError::NotMember(NodeId(*stranger)));
-        }
-        if self.leading().is_some() && !voters.contains(&self.node.0) {
-            return Err(ChangeError::RemovesLeader);
-        }
-        let changed = self.raft.change_membership(voters, false).await;
-        changed.map(|_| ()).map_err(|error| self.change_error(error))
-    }
-
-    /// Removes a member that has no vote.
-    pub(crate) async fn remove_learner(&self, node: NodeId) -> Result<(), ChangeError> {
-        let removed = ChangeMembers::RemoveNodes(BTreeSet::from([node.0]));
-        let changed = self.raft.change_membership(removed, false).await;
-        changed.map(|_| ()).map_err(|error| self.change_error(error))
-    }
-
     /// Offers the leadership to another node. The caller must have let all leases expire. Returns a
     /// term; the offer was made in this term or an earlier one.
     ///
@@ -518,26 +460,6 @@ impl Replica {
             if leads { ballot.term } else { ballot.term.saturating_sub(1) }
         });
         seen.await.map(Term).map_err(|error| ChangeError::Other(error.to_string()))
-    }
-
-    fn change_error(&self, error: RaftError<Types, ClientWriteError<Types>>) -> ChangeError {
-        let error = match error {
-            RaftError::APIError(error) => error,
-            RaftError::Fatal(error) => return ChangeError::Other(error.to_string()),
-        };
-        match error {
-            ClientWriteError::ForwardToLeader(forward) => {
-                ChangeError::NotLeader(self.other_leader(&forward))
-            }
-            ClientWriteError::ChangeMembershipError(
-                ChangeMembershipError::InProgress(_)
-                | ChangeMembershipError::UncommittedLeaderLog(_),
-            ) => ChangeError::InProgress,
-            ClientWriteError::ChangeMembershipError(ChangeMembershipError::LearnerNotFound(
-                missing,
-            )) => ChangeError::NotMember(NodeId(missing.node_id)),
-            other => ChangeError::Other(other.to_string()),
-        }
     }
 
     pub(crate) async fn stop(&self) {

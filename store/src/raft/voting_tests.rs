@@ -31,13 +31,18 @@ impl Machine for Empty {
     }
 }
 
-const OWNER: u64 = 1;
-const VOTER: NodeId = NodeId(2);
+pub(super) const OWNER: u64 = 1;
+pub(super) const VOTER: NodeId = NodeId(2);
 const CANDIDATE: u64 = 3;
 const END: Position = Position { term: 1, index: 0 };
 
 /// Returns a voter that has just accepted an append of its owner.
-async fn voter(lease_ms: u64) -> Replica {
+pub(super) async fn voter(lease_ms: u64) -> Replica {
+    voter_of(group(), lease_ms).await
+}
+
+/// Returns such a voter in another group.
+pub(super) async fn voter_of(members: Members, lease_ms: u64) -> Replica {
     let timing = Timing {
         heartbeat_ms: 1,
         // Long timeouts, so that the library's own timer has no effect in these tests.
@@ -58,13 +63,20 @@ async fn voter(lease_ms: u64) -> Replica {
     };
     let identity = Identity { cluster: 1, lineage: 1, node: VOTER, nonce: 1, key: None };
     let replica = Replica::start(setup, Transport::new(identity)).await.unwrap();
-    assert_eq!(replica.append(append()).await, Ok(Appended::Success));
+    assert_eq!(replica.append(append_of(members)).await, Ok(Appended::Success));
     replica
 }
 
-fn append() -> Append {
+fn group() -> Members {
     let nodes = vec![OWNER, VOTER.0, CANDIDATE];
-    let members = Members { configs: vec![nodes.clone()], nodes };
+    Members { configs: vec![nodes.clone()], nodes }
+}
+
+pub(super) fn append() -> Append {
+    append_of(group())
+}
+
+fn append_of(members: Members) -> Append {
     Append {
         ballot: Ballot { term: 1, node: OWNER, committed: true },
         prev: None,
