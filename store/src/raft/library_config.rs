@@ -13,7 +13,7 @@ pub(super) fn of(setup: &ReplicaSetup) -> Result<Config, openraft::ConfigError> 
         cluster_name: setup.shard.to_string(),
         // Heartbeats are sent on request only (see [`crate::shard::heartbeat`]).
         enable_tick: false,
-        // This interval limits how late an answer may arrive.
+        // The library passes this interval to its requests as their timeout (see `call_timeout`).
         heartbeat_interval: heartbeat_ms.max(repeat_period(&setup.timing).as_millis() as u64),
         election_timeout_min: election_min_ms,
         election_timeout_max: election_max_ms,

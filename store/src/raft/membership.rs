@@ -1,18 +1,20 @@
 //! Changes the members of a group.
 //!
-//! **Invariant:** A group has at most two lists of voters, because messages and files of all releases
-//! refuse more. Test: `a_change_out_of_a_joint_configuration_writes_at_most_two_lists`.
+//! **Invariant:** A group has at most two lists of voters and [`GROUP_NODES_MAX`] members, because
+//! messages and files refuse more. Tests:
+//! `a_change_out_of_a_joint_configuration_writes_at_most_two_lists`,
+//! `a_group_takes_no_learner_that_its_messages_refuse`.
 
-use super::convert::Group;
+use super::convert::{Group, StoredGroup};
 use super::{Replica, Types};
 use crate::consensus::{ChangeError, GROUP_NODES_MAX};
-use crate::types::{NodeId, Time};
+use crate::types::NodeId;
+use openraft::alias::LogIdOf;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, EmptyNode, EntryPayload};
 use std::collections::BTreeSet;
-
-type WriteFailure = RaftError<Types, ClientWriteError<Types>>;
+use std::sync::Arc;
 
 /// Returns the joint configuration that leads from an unfinished one to other voters.
 ///
@@ -25,11 +27,31 @@ fn next_joint(present: &Group, goal: &BTreeSet<u64>) -> Option<Group> {
         .then(|| Group::new_with_defaults(lists(), present.non_write_voter_ids()))
 }
 
+/// Refuses a change if another one has followed the group that it was checked against.
+fn still_at(group: Option<LogIdOf<Types>>) -> [Precondition<Types>; 1] {
+    [Precondition::LastMembershipLogId { last_membership_log_id: group }]
+}
+
 impl Replica {
+    /// Returns the newest group in the log. The library's metrics may still show an older one.
+    async fn group(&self) -> Result<Arc<StoredGroup>, ChangeError> {
+        let group = self.raft.with_raft_state(|it| it.membership_state.effective().clone()).await;
+        group.map_err(|error| self.change_error(error.into()))
+    }
+
     /// Adds a member without a vote. Returns before the member has caught up.
     pub(crate) async fn add_learner(&self, node: NodeId) -> Result<(), ChangeError> {
-        let added = self.raft.add_learner(node.0, EmptyNode::default(), false).await;
-        added.map(|_| ()).map_err(|error| self.change_error(error))
+        if node == NodeId(0) {
+            return Err(ChangeError::Other("the ids of nodes begin at 1".to_string()));
+        }
+        let group = self.group().await?;
+        let size = group.nodes().filter(|(id, _)| **id != node.0).count() + 1;
+        if size > GROUP_NODES_MAX {
+            return Err(ChangeError::Size(size));
+        }
+        let added = ChangeMembers::AddNodes([(node.0, EmptyNode::default())].into());
+        let changed = self.raft.change_membership_if(added, true, still_at(*group.log_id())).await;
+        changed.map(|_| ()).map_err(|error| self.change_error(error))
     }
 
     /// Sets the voters. A voter that is not in the list leaves the group.
@@ -39,30 +61,20 @@ impl Replica {
             return Err(ChangeError::Size(voters.len()));
         }
         // Only members may become voters: commits would wait for a voter that has not caught up.
-        let status = self.status(Time(0));
-        let is_member =
-            |id: &u64| status.voters.iter().chain(&status.learners).any(|node| node.0 == *id);
-        if let Some(stranger) = voters.iter().find(|id| !is_member(id)) {
+        let group = self.group().await?;
+        if let Some(stranger) = voters.iter().find(|id| group.get_node(id).is_none()) {
             return Err(ChangeError::NotMember(NodeId(*stranger)));
         }
         if self.leading().is_some() && !voters.contains(&self.node.0) {
             return Err(ChangeError::RemovesLeader);
         }
-        self.replace_voters(voters).await.map_err(|error| self.change_error(error))
-    }
-
-    /// Takes the group to these voters, also out of a joint configuration of an earlier leader.
-    async fn replace_voters(&self, voters: BTreeSet<u64>) -> Result<(), WriteFailure> {
-        let present = self.raft.with_raft_state(|it| it.membership_state.effective().clone());
-        let present = present.await?;
-        // Another caller may begin a change between these steps.
-        let still = |at| [Precondition::LastMembershipLogId { last_membership_log_id: at }];
-        let mut at = *present.log_id();
-        if let Some(joint) = next_joint(present.membership(), &voters) {
-            let written = self.raft.append_membership(joint, EntryPayload::Blank, still(at));
-            at = Some(written.await?.log_id);
+        let mut at = *group.log_id();
+        if let Some(joint) = next_joint(group.membership(), &voters) {
+            let written = self.raft.append_membership(joint, EntryPayload::Blank, still_at(at));
+            at = Some(written.await.map_err(|error| self.change_error(error))?.log_id);
         }
-        self.raft.change_membership_if(voters, false, still(at)).await.map(|_| ())
+        let changed = self.raft.change_membership_if(voters, false, still_at(at)).await;
+        changed.map(|_| ()).map_err(|error| self.change_error(error))
     }
 
     /// Removes a member that has no vote.
@@ -72,7 +84,7 @@ impl Replica {
         changed.map(|_| ()).map_err(|error| self.change_error(error))
     }
 
-    fn change_error(&self, error: WriteFailure) -> ChangeError {
+    fn change_error(&self, error: RaftError<Types, ClientWriteError<Types>>) -> ChangeError {
         let error = match error {
             RaftError::APIError(error) => error,
             RaftError::Fatal(error) => return ChangeError::Other(error.to_string()),
@@ -105,7 +117,7 @@ mod tests {
 
     const LEARNER: u64 = 9;
 
-    /// Returns a leader whose predecessor has left a joint configuration. All members agree with it.
+    /// Returns a leader that has found a joint configuration. All members agree with it.
     async fn successor(older: &[u64], newer: &[u64]) -> Replica {
         let nodes = BTreeSet::from_iter([older, newer, &[LEARNER]].concat());
         let configs = vec![older.to_vec(), newer.to_vec()];
@@ -150,5 +162,19 @@ mod tests {
             assert_eq!(written.last(), Some(&Members { configs: vec![goal], nodes }), "{what}");
             replica.stop().await;
         }
+    }
+
+    #[tokio::test]
+    async fn a_group_takes_no_learner_that_its_messages_refuse() {
+        let newer = Vec::from_iter((1..=GROUP_NODES_MAX as u64).filter(|node| *node != LEARNER));
+        let replica = successor(&[OWNER, VOTER.0], &newer).await;
+        let refused = replica.add_learner(NodeId(100)).await;
+        assert_eq!(refused, Err(ChangeError::Size(GROUP_NODES_MAX + 1)));
+        assert_eq!(replica.add_learner(NodeId(LEARNER)).await, Ok(()), "it is a member already");
+        assert_eq!(replica.remove_learner(NodeId(LEARNER)).await, Ok(()));
+        assert!(matches!(replica.add_learner(NodeId(0)).await, Err(ChangeError::Other(_))));
+        assert_eq!(replica.add_learner(NodeId(100)).await, Ok(()));
+        assert_eq!(groups(&replica).await.last().unwrap().nodes.len(), GROUP_NODES_MAX);
+        replica.stop().await;
     }
 }
