@@ -71,6 +71,16 @@ impl Content {
     }
 }
 
+/// Returns the wait for an echo, without a timeout that an outage has inflated.
+///
+/// An outage may begin between the segments of a chunk. The first answer after it returns an old
+/// timestamp, and TCP takes the whole wait for a round trip. It repeats the other segment after
+/// 9/8 of that time (RFC 6298), and a timer of Linux may be another eighth late.
+fn judged_wait(first_byte: Span, whole: Span) -> Span {
+    let timeout_ms = first_byte.length_ms() * 81 / 64;
+    if whole.to_ms <= first_byte.to_ms + timeout_ms { first_byte } else { whole }
+}
+
 /// Keeps one kind of connection open until the end of the run.
 pub(super) struct Talker<'a> {
     pub(super) lab: &'a Lab,
@@ -118,11 +128,13 @@ impl Talker<'_> {
         for position in (0..).step_by(CHUNK_BYTES) {
             let from_ms = self.recorder.now_ms();
             stream.write_all(&content.chunk(position))?;
-            stream.read_exact(&mut echo)?;
+            stream.read_exact(&mut echo[..1])?;
+            let first_byte = self.recorder.since(from_ms);
+            stream.read_exact(&mut echo[1..])?;
             if let Some(at) = content.first_wrong(position, &echo) {
                 return Err(io::Error::other(format!("byte {at} is corrupted")));
             }
-            self.waited(self.recorder.since(from_ms));
+            self.waited(judged_wait(first_byte, self.recorder.since(from_ms)));
             self.record(|transfers| transfers.verified_bytes += CHUNK_BYTES as u64);
             if is_last {
                 break;
@@ -199,5 +211,14 @@ mod tests {
         assert!(Content { seed: mix(2) }.first_wrong(4000, &echo).is_some());
         echo[CHUNK_BYTES - 1] ^= 1;
         assert_eq!(content.first_wrong(4000, &echo), Some(5999));
+    }
+
+    #[test]
+    fn the_rest_of_an_echo_may_take_one_inflated_timeout_and_no_longer() {
+        let wait = |to_ms| Span { from_ms: 12_180, to_ms };
+        let judged = |first_ms, whole_ms| judged_wait(wait(first_ms), wait(whole_ms)).to_ms;
+        assert_eq!(judged(38_810, 70_300), 38_810, "the times of a capture");
+        assert_eq!(judged(38_810, 73_000), 73_000, "the rest is later than the timeout");
+        assert_eq!(judged(12_190, 25_000), 25_000, "no outage came before");
     }
 }
