@@ -78,7 +78,9 @@ impl Content {
 /// 9/8 of that time (RFC 6298), and a timer of Linux may be another eighth late.
 fn judged_wait(first_byte: Span, whole: Span) -> Span {
     let timeout_ms = first_byte.length_ms() * 81 / 64;
-    if whole.to_ms <= first_byte.to_ms + timeout_ms { first_byte } else { whole }
+    // Only a stall is compared with the outages, so a shorter wait excuses nothing.
+    let is_stall = first_byte.length_ms() >= STALL_MS;
+    if is_stall && whole.to_ms <= first_byte.to_ms + timeout_ms { first_byte } else { whole }
 }
 
 /// Keeps one kind of connection open until the end of the run.
@@ -220,5 +222,6 @@ mod tests {
         assert_eq!(judged(38_810, 70_300), 38_810, "the times of a capture");
         assert_eq!(judged(38_810, 73_000), 73_000, "the rest is later than the timeout");
         assert_eq!(judged(12_190, 25_000), 25_000, "no outage came before");
+        assert_eq!(judged(21_180, 32_000), 32_000, "the first wait needs no outage");
     }
 }
