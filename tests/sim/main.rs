@@ -79,7 +79,8 @@ fn seeds_that_once_broke_a_promise_do_so_no_more() {
 #[test]
 #[ignore = "long: .ci/long seeds"]
 fn seeds_that_once_broke_the_promise_of_a_function_do_so_no_more() {
-    for (name, seed) in [("limits", 19), ("meter", 45), ("ftp", 113), ("domains", 54)] {
+    let seeds = [("limits", 19), ("limits", 48), ("meter", 45), ("ftp", 113), ("domains", 54)];
+    for (name, seed) in seeds {
         let scenario = FunctionScenario::all().iter().find(|it| it.name() == name).unwrap();
         let outcome = simulate_function(seed, &Options::default(), *scenario).unwrap();
         assert_eq!(outcome.violations, [], "{name}, seed {seed}");

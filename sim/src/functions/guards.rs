@@ -12,6 +12,8 @@ const CONNECTIONS_MAX: usize = 2;
 const SERVER: Endpoint = Endpoint::v4([192, 0, 2, 1], 80);
 /// The kind of the entries with counts.
 const COUNT_KIND: u8 = 72;
+/// The pause before a client repeats a refused SYN.
+const REPEAT_MS: u64 = 1_000;
 
 /// Side, flags, sequence number and acknowledgement number of a connection's segments.
 const SEGMENTS: [(Side, u8, u32, u32); 9] = [
@@ -36,14 +38,30 @@ pub(super) struct Guarded {
     /// Handshakes that a client has given up after a repeated ACK. Another copy may have passed.
     uncertain: usize,
     closed: usize,
+    /// The only talk in which the client repeats a refused SYN.
+    repeating: Option<usize>,
 }
 
-fn send(hosts: &mut Hosts, step @ Step { talk, number }: Step) {
+impl Guarded {
+    /// Whether the client of a refused handshake begins it again.
+    ///
+    /// After a long outage the waiting SYNs are a flood. Their units fill the limits for longer
+    /// than new talks begin, so one client goes on until the firewall admits a connection.
+    fn repeats(&mut self, hosts: &Hosts, talk: usize) -> bool {
+        hosts.is_healthy && self.closed == 0 && *self.repeating.get_or_insert(talk) == talk
+    }
+}
+
+fn send(hosts: &mut Hosts, step: Step) {
+    let pause_ms = if step.number == FIRST_FIN { hosts.dice.below(400) } else { 0 };
+    send_after(hosts, pause_ms, step);
+}
+
+fn send_after(hosts: &mut Hosts, pause_ms: u64, step @ Step { talk, number }: Step) {
     let Some(&(side, flags, sequence, acknowledgement)) = SEGMENTS.get(number) else { return };
     let client = Endpoint::v4([10, 0, 0, 1 + (talk % CLIENTS) as u8], 1024 + talk as u16);
     let (from, to) = if side == Inside { (client, SERVER) } else { (SERVER, client) };
     let segment = PacketBuilder::tcp(from, to).flags(flags).seq(sequence).ack(acknowledgement);
-    let pause_ms = if number == FIRST_FIN { hosts.dice.below(400) } else { 0 };
     hosts.send_after(pause_ms, step, side, segment.build());
 }
 
@@ -85,6 +103,9 @@ impl Script for Guarded {
             // A handshake may be refused, or expire during a fault.
             (..=LAST_OF_HANDSHAKE, Fate::Dropped(reason)) if *reason != "out-of-window" => {
                 self.uncertain += usize::from(number == LAST_OF_HANDSHAKE && verdict.copies > 1);
+                if self.repeats(hosts, talk) {
+                    send_after(hosts, REPEAT_MS, Step { talk, number: 0 });
+                }
                 return;
             }
             // A late copy of the SYN may come between two copies of the last FIN.
