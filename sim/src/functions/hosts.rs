@@ -22,6 +22,10 @@ use nearstate_store::{Endpoint, Entry, Key, NodeId, Time};
 
 /// The quota of a tenant that runs a function's scenario. `default` then needs no room.
 const TENANT_ENTRIES: u32 = 12_000;
+/// Most talks of that tenant. Talks go on in a long recovery, and could fill the quota of a slot.
+const TENANT_TALKS_MAX: usize = 700;
+/// Those of them that are left for the recovered cluster.
+const TENANT_TALKS_HEALTHY: usize = 100;
 
 /// A script's name for a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -246,6 +250,10 @@ impl Play {
     pub(crate) fn begin_talk(&mut self, is_healthy: bool, has_kernel_path: bool) {
         self.hosts.has_kernel_path = has_kernel_path;
         self.hosts.is_healthy = is_healthy;
+        let reserved = if is_healthy { 0 } else { TENANT_TALKS_HEALTHY };
+        if self.hosts.tenant != Tenant::Default && self.talks + reserved >= TENANT_TALKS_MAX {
+            return;
+        }
         self.script.begin(&mut self.hosts, self.talks);
         self.talks += 1;
     }
