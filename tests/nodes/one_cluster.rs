@@ -171,6 +171,35 @@ fn a_cluster_in_memory_forms_again_when_all_its_nodes_restart() {
     assert!(nodes.iter().all(|node| lineage(node) == after), "they are one cluster");
 }
 
+/// When all nodes restart, the last one may end only after founders have decided to join it.
+#[test]
+fn founders_give_up_a_join_if_the_last_member_ends_meanwhile() {
+    let hosts = Hosts::new();
+    let [first, second, third] = hosts.three();
+    let before = lineage(&third);
+    kill_all([first, second]);
+    let second_founder = hosts.config(2).replace("join = { ", "form = { shards = 2, ");
+    assert_ne!(second_founder, hosts.config(2));
+    let start_founders = || [hosts.start(1), hosts.start_with(2, &second_founder)];
+    // Without a majority n3 admits neither of them.
+    let founders = start_founders();
+    for founder in &founders {
+        founder.says("not let in yet");
+    }
+    kill_all([third]);
+    let third = hosts.start(3);
+    for founder in founders {
+        let said = founder.refused();
+        assert!(said.contains("none of its `seeds` has let this node into the cluster"), "{said}");
+    }
+    // A service manager starts them again.
+    let [first, second] = start_founders();
+    let nodes = [first, second, third].map(Starting::ready);
+    let after = lineage(&nodes[0]);
+    assert_ne!(after, before);
+    assert!(nodes.iter().all(|node| lineage(node) == after), "they are one cluster");
+}
+
 #[test]
 fn a_lone_node_in_memory_forms_again_after_a_crash() {
     let hosts = Hosts::new();

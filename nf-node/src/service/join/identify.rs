@@ -251,6 +251,19 @@ fn seeds_of(config: &NodeConfig, previous: &PreviousLife, own: SocketAddr) -> Se
     SeedAddresses { fixed: [&previous.seeds[..], &named.fixed].concat(), ..named }
 }
 
+/// Prepares to ask the members of the node's cluster.
+fn join_request(
+    config: &NodeConfig,
+    cluster: &Wanted,
+    previous: &PreviousLife,
+    own: SocketAddr,
+) -> Result<JoinRequest, NodeError> {
+    let mut request =
+        JoinRequest::new(cluster, &Marks::of(config), seeds_of(config, previous, own))?;
+    request.is_founder = matches!(config.start, Start::Form { .. });
+    Ok(request.with_former_cluster(previous.earlier.former()))
+}
+
 /// Returns the shape of the cluster that this node is in, forms or joins. If the node joins, it
 /// asks the members for the shape and the settings, which does not register the node.
 pub(super) async fn shape_of_cluster(
@@ -268,10 +281,7 @@ pub(super) async fn shape_of_cluster(
             Ok(ClusterShape { slots: *slots, shards: *shards })
         }
         _ => {
-            let request =
-                JoinRequest::new(cluster, &Marks::of(config), seeds_of(config, previous, address))?;
-            let mut request = request.with_former_cluster(previous.earlier.former());
-            let map = request.find_map().await?;
+            let map = join_request(config, cluster, previous, address)?.find_map().await?;
             previous.settings = first_settings::ask_members(cluster, &map, address).await?;
             ClusterShape::of(&map).with_wanted_shards(&previous.settings)
         }
@@ -350,10 +360,8 @@ pub async fn identify(
         return Ok(Identity { life, map, disk: previous.disk, known: Some((earlier.file, known)) });
     }
     let joining_node = joining_node(config, &previous.settings, address, nonce)?;
-    let request =
-        JoinRequest::new(cluster, &Marks::of(config), seeds_of(config, &previous, address))?;
-    let mut request = request.with_former_cluster(earlier.former());
-    if matches!(config.start, Start::Form { .. }) {
+    let mut request = join_request(config, cluster, &previous, address)?;
+    if request.is_founder {
         request.timeout_ms = FOUNDER_TIMEOUT_MS;
     }
     let (node, map) = request.join(joining_node).await?;

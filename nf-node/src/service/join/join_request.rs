@@ -18,16 +18,18 @@ use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::messages::questions::Neighbour;
 use nearstate_placement::system::settings::LEVEL;
 use nearstate_placement::timing_bounds::TimingBounds;
-use nearstate_store::NodeId;
 use nearstate_store::host::clock::boot_now;
 use nearstate_store::net::messages::Refused;
 use nearstate_store::server::client::{Client, ConnectError, Wanted};
+use nearstate_store::{NodeId, Time};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// How long a node tries to join.
 const JOIN_TIMEOUT_MS: u64 = 10_000;
+/// How long a founder goes on once it has met only nodes that are starting too.
+const NO_MEMBER_TIMEOUT_MS: u64 = 3_000;
 /// Timeout for one seed.
 const SEED_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a seed waits for the first map of a cluster that is just being formed.
@@ -63,10 +65,14 @@ enum SeedAnswer<T> {
     Refused(NodeError),
     /// Another try may help.
     Retry(String),
+    /// The node is no member yet.
+    Starting(String),
     /// The node is to form the cluster, and has not done so yet.
     Founder(String),
     /// There was no answer in time.
     Silent(String),
+    /// A member has accepted the connection, and has not answered in time.
+    SlowMember(String),
     /// This seed cannot help later either. It is in another cluster, or is no node.
     Unusable(String),
     /// The seed is in another cluster of the same name.
@@ -81,25 +87,37 @@ struct Round {
     other_cluster: u32,
     /// Seeds that may be in this cluster and may help later.
     this_cluster: u32,
+    /// Those of them that are no members yet.
+    starting: u32,
     /// Those of them that are to form the cluster.
     founders: u32,
     /// Seeds that did not answer. They may be in this cluster.
     silent: u32,
+    /// Those of them that are members.
+    slow_members: u32,
 }
 
 impl Round {
     fn count<T>(&mut self, said: &SeedAnswer<T>) {
         self.asked += 1;
         self.other_cluster += u32::from(matches!(said, SeedAnswer::OtherCluster(_)));
-        self.this_cluster +=
-            u32::from(matches!(said, SeedAnswer::Retry(_) | SeedAnswer::Founder(_)));
+        let is_starting = matches!(said, SeedAnswer::Starting(_) | SeedAnswer::Founder(_));
+        self.this_cluster += u32::from(is_starting || matches!(said, SeedAnswer::Retry(_)));
+        self.starting += u32::from(is_starting);
         self.founders += u32::from(matches!(said, SeedAnswer::Founder(_)));
-        self.silent += u32::from(matches!(said, SeedAnswer::Silent(_)));
+        self.silent += u32::from(matches!(said, SeedAnswer::Silent(_) | SeedAnswer::SlowMember(_)));
+        self.slow_members += u32::from(matches!(said, SeedAnswer::SlowMember(_)));
     }
 
     /// Whether no later round can help.
     const fn is_final(self) -> bool {
         self.this_cluster == 0 && self.silent == 0
+    }
+
+    /// Whether nodes have answered, and none of them is a member of a cluster.
+    const fn has_only_starting_nodes(self) -> bool {
+        let members = self.this_cluster - self.starting + self.slow_members + self.other_cluster;
+        self.starting > 0 && members == 0
     }
 
     const fn are_all_in_other_cluster(self) -> bool {
@@ -124,6 +142,8 @@ pub(crate) struct JoinRequest {
     pub(crate) successor: Option<Successor>,
     /// How long the node tries.
     pub(crate) timeout_ms: u64,
+    /// Whether this node forms the cluster if there is none.
+    pub(crate) is_founder: bool,
 }
 
 impl JoinRequest {
@@ -147,7 +167,8 @@ impl JoinRequest {
         let timeout_ms = JOIN_TIMEOUT_MS;
         let addresses = Vec::new();
         let name = marks.name.to_owned();
-        Ok(Self { wanted, name, named, addresses, mark, former, successor, timeout_ms })
+        let is_founder = false;
+        Ok(Self { wanted, name, named, addresses, mark, former, successor, timeout_ms, is_founder })
     }
 
     /// Adds what is known of the cluster that the node belonged to.
@@ -221,15 +242,14 @@ impl JoinRequest {
                     SeedAnswer::Yes(what) => return Ok(what),
                     SeedAnswer::Refused(error) => return Err(error),
                     SeedAnswer::Unusable(why) | SeedAnswer::OtherCluster(why) => told.push(why),
-                    SeedAnswer::Retry(why) | SeedAnswer::Founder(why) | SeedAnswer::Silent(why) => {
-                        told.push(format!("{seed}: {why}"));
-                    }
+                    SeedAnswer::Retry(why)
+                    | SeedAnswer::Starting(why)
+                    | SeedAnswer::Founder(why)
+                    | SeedAnswer::SlowMember(why)
+                    | SeedAnswer::Silent(why) => told.push(format!("{seed}: {why}")),
                 }
             }
-            if round.founders > 0 {
-                // The founder may wait for other nodes, for as long as that takes.
-                give_up = boot_now().plus_ms(self.timeout_ms);
-            }
+            give_up = self.deadline_after(round, boot_now(), give_up);
             if round.other_cluster > 0 && self.follow_successor().await {
                 continue;
             }
@@ -243,6 +263,19 @@ impl JoinRequest {
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    /// Returns when the node gives up, after what a round has found.
+    fn deadline_after(&self, round: Round, now: Time, deadline: Time) -> Time {
+        if self.is_founder && round.has_only_starting_nodes() {
+            // The members that the founder has found were just ending. All nodes now wait for it.
+            deadline.min(now.plus_ms(NO_MEMBER_TIMEOUT_MS))
+        } else if !self.is_founder && round.founders > 0 {
+            // The founder may wait for other nodes, for as long as that takes.
+            now.plus_ms(self.timeout_ms)
+        } else {
+            deadline
         }
     }
 
@@ -294,12 +327,17 @@ impl JoinRequest {
         // A founder waits for the members of its last cluster, and may not know where they are now.
         let own = || Neighbour { name: self.name.clone(), address: self.named.own };
         let own = self.mark.is_some().then(own);
-        if client.node() == NodeId(0) && member_search::is_founder(&client, own).await {
+        let is_member = client.node() != NodeId(0);
+        if !is_member && member_search::is_founder(&client, own).await {
             return SeedAnswer::Founder("it is to form the cluster, and has not yet".to_owned());
         }
         let answer = client.call(request.to_vec(), SEED_TIMEOUT).await.map_err(|e| e.to_string());
         match answer.and_then(|bytes| Response::decode(&bytes).map_err(|e| e.to_string())) {
+            Ok(Response::Refused { reason, retry: true }) if !is_member => {
+                SeedAnswer::Starting(reason)
+            }
             Ok(response) => judge(response),
+            Err(why) if is_member => SeedAnswer::SlowMember(why),
             Err(why) => SeedAnswer::Silent(why),
         }
     }
