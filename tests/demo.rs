@@ -18,9 +18,14 @@ fn take_turn() -> MutexGuard<'static, ()> {
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// The demo's factor for this build. Unoptimized nodes need longer than a lease for the packets
+/// that the demo usually keeps inside them. A packet's first read then expires before its second
+/// returns, and the repeated reads overload the stores until the nodes drop packets.
+const SLOWER: &str = if cfg!(debug_assertions) { "4" } else { "1" };
+
 fn demo(words: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_nearstate"));
-    command.arg("demo").args(words.split_whitespace()).stdin(Stdio::null());
+    command.args(["demo", "--slower", SLOWER]).args(words.split_whitespace()).stdin(Stdio::null());
     command
 }
 
