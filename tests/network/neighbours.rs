@@ -1,7 +1,7 @@
 //! A node finds its next hops among Linux hosts: slow ones, many, proxies, and those that fail.
 
 use crate::cluster;
-use crate::rig::{CLIENT, NODES, Rig, Running, SERVER, can_use};
+use crate::rig::{CLIENT, NODES, Rig, Running, SERVER, WAIT, can_use};
 use nearstate_test_rig::node_file;
 use serde_json::{Value, json};
 
@@ -172,4 +172,19 @@ fn a_silent_gateway_is_passed_over_and_reported_until_it_answers() {
     };
     until(&rig, |node| node["silent_next_hops"] == json!([]) && logged("answers again") == 1);
     assert_eq!(logged("does not answer"), 1);
+}
+
+#[test]
+fn the_status_names_a_node_that_drops_traffic_for_lack_of_a_route() {
+    let Some(rig) = rig(1) else { return };
+    let _node = form(&rig, &[(ROUTES, r#""default via 2001:db8:2::9""#)]);
+    let strict = || rig.try_ask("status --strict --json");
+    let is_named = |said: &str| said.contains("packets a second as no-route");
+    let send_and_ask = || {
+        rig.run(CLIENT, "python3 send.py 203.0.113.0/25 2 64");
+        strict()
+    };
+    let (is_good, said) = WAIT.until_answer(send_and_ask, |(_, said)| is_named(said));
+    assert!(!is_good, "{said}");
+    WAIT.until_answer(strict, |(_, said)| !is_named(said));
 }

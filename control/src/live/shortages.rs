@@ -22,6 +22,23 @@ const WAITS: [DropReason; 3] =
 /// Their share of a packet thread's packets from which connections suffer.
 const WAITS_PERCENT_MAX: f64 = 1.0;
 
+/// The drops of packets that a node cannot send on, with the remedy for each.
+const UNDELIVERED: [(DropReason, &str); 4] = [
+    (DropReason::NoRoute, ROUTES_ADVICE),
+    (DropReason::SameSide, ROUTES_ADVICE),
+    (
+        DropReason::NeighbourSilent,
+        "`nearstate watch drops` shows their destinations. Check the node's links and next hops.",
+    ),
+    (DropReason::OutputFull, "One of its links is overloaded: rebalance, or add nodes."),
+];
+const ROUTES_ADVICE: &str = "`nearstate watch drops` shows their destinations. Check the node's \
+                             `routes`, and the `accept` of its BGP peers.";
+/// Their share of a node's packets from which they are more than stray traffic.
+const UNDELIVERED_PERCENT_MAX: f64 = 5.0;
+/// On a quiet node a single ping exceeds that share.
+const UNDELIVERED_PER_S_MIN: f64 = 10.0;
+
 /// The drops that mean a lack of room, with the remedy for each.
 const REFUSALS: [(DropReason, &str); 3] = [
     (
@@ -43,8 +60,8 @@ impl ClusterStatus {
             let summary = format!("{} packets a second are dropped as {reason}.", rate.ceil());
             (rate > 0.0).then(|| Finding::critical(Subject::Room, summary, *advice))
         });
-        let of_loads =
-            loads.iter().flat_map(|it| [of_load(it), of_waits(it)]).flatten().chain(refusals);
+        let of_node = |it| of_load(it).into_iter().chain(of_waits(it)).chain(of_undelivered(it));
+        let of_loads = loads.iter().flat_map(of_node).chain(refusals);
         Self { shortages: of_loads.chain(pools.iter().filter_map(of_pool)).collect(), ..self }
     }
 }
@@ -93,6 +110,21 @@ fn failed_waits_per_s(drop_rates: &BTreeMap<String, f64>, packets_per_s: f64) ->
     (rate * 100.0 > packets_per_s.max(0.0) * WAITS_PERCENT_MAX).then(|| rate.ceil())
 }
 
+fn of_undelivered(load: &NodeLoad) -> impl Iterator<Item = Finding> {
+    UNDELIVERED.iter().filter_map(|(reason, advice)| {
+        let rate = *load.drop_rates.get(reason.name())?;
+        is_more_than_stray(rate, load.packets_per_s).then(|| {
+            let summary = format!("{} drops {rate:.0} packets a second as {reason}.", load.name);
+            Finding::warning(Subject::Node(load.id), summary, *advice)
+        })
+    })
+}
+
+fn is_more_than_stray(drops_per_s: f64, packets_per_s: f64) -> bool {
+    drops_per_s >= UNDELIVERED_PER_S_MIN
+        && drops_per_s * 100.0 > packets_per_s * UNDELIVERED_PERCENT_MAX
+}
+
 fn of_pool(pool: &PoolUse) -> Option<Finding> {
     let percent = pool.total.percent();
     (percent > NEARLY_FULL_PERCENT as f64).then(|| {
@@ -116,5 +148,12 @@ mod tests {
         assert_eq!(failed_waits_per_s(&rates, 1_000.0), Some(12.0));
         assert_eq!(failed_waits_per_s(&rates, 2_000.0), None);
         assert_eq!(failed_waits_per_s(&BTreeMap::new(), 0.0), None);
+    }
+
+    #[test]
+    fn neither_a_ping_nor_a_small_share_without_a_route_is_a_problem() {
+        assert!(is_more_than_stray(330.0, 1_000.0));
+        assert!(!is_more_than_stray(330.0, 100_000.0));
+        assert!(!is_more_than_stray(1.0, 1.0));
     }
 }
