@@ -252,7 +252,7 @@ fn a_connection_opens_while_only_some_nodes_have_a_change_of_other_settings() {
 #[test]
 fn a_connection_from_outside_reaches_no_other_domain_after_its_rule_is_removed() {
     let frames = Talk::tcp(80, &[&get(GOOD, 0), RESPONSE, &get(BAD, 0)]).frames(9);
-    for kept in [DENY_LIST, "'deny in tcp domain other.test'"] {
+    for kept in [DENY_LIST, "'deny in tcp domain other.test'", "'deny out udp'"] {
         for removed_at in 1..frames.len() {
             let mut gateway = gateway(&format!("'allow in tcp domain @web', {kept}"), "");
             let passed = frames.iter().enumerate().take_while(|(at, sent)| {
@@ -265,6 +265,59 @@ fn a_connection_from_outside_reaches_no_other_domain_after_its_rule_is_removed()
             assert!((removed_at..frames.len()).contains(&passed.count()), "{kept} {removed_at}");
         }
     }
+}
+
+/// Returns how many frames pass in a row, if the rules change before the frames at these positions.
+fn passed_under(changes: &[(usize, &str)], keys: &str, talk: &Talk) -> usize {
+    let mut gateway = gateway(changes[0].1, keys);
+    let frames = talk.frames(9);
+    let passed = frames.iter().enumerate().take_while(|(at, sent)| {
+        for (_, rules) in changes.iter().filter(|it| it.0 == *at) {
+            gateway.cluster.apply(&format!("[chain]\n{}", chain(rules, keys))).unwrap();
+        }
+        matches!(gateway.send(sent.side, &sent.frame), Fate::Left(..))
+    });
+    passed.count()
+}
+
+#[test]
+fn no_flow_reaches_a_denied_domain_after_the_last_rule_with_a_domain_is_removed() {
+    let keep_alive = Talk::tcp(80, &[&get(GOOD, 0), RESPONSE, &get(BAD, 0), RESPONSE]);
+    let limit =
+        "firewall.limit = [{ name = 'a', match = 'out tcp', per = 'source', connections = 9 }]";
+    let others = ["firewall.check_handshake = false", "firewall.tcp_window = {}", limit];
+    for keys in ["", "ips.log = ['quic']"].into_iter().chain(others) {
+        for talk in [&keep_alive, &Talk::tls(&[BAD], 1600), &Talk::quic(BAD, 1600)] {
+            let allowed = passed_under(&[(0, ALLOW_LIST)], keys, talk);
+            assert!(allowed < talk.frames(9).len());
+            for at in 1..=allowed {
+                let removed = [(0, ALLOW_LIST), (at, "'deny out any'")];
+                assert_eq!(passed_under(&removed, keys, talk), at, "{keys} {at}");
+                let returned = [removed[0], removed[1], (at, ALLOW_LIST)];
+                assert_eq!(passed_under(&returned, keys, talk), allowed, "{keys} {at}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_connection_that_the_other_rules_allow_outlasts_the_last_rule_with_a_domain_and_its_return() {
+    // The requests are longer than the bytes that a direction may store behind a hole.
+    let request = get(GOOD, 30_000);
+    let talk = Talk::tcp(80, &[&request[..], RESPONSE].repeat(40)).in_segments(1400);
+    let all = talk.frames(9).len();
+    for removed_at in [3, 9, 40] {
+        let changes = [(0, DENY_LIST), (removed_at, ""), (removed_at + 9, DENY_LIST)];
+        assert_eq!(passed_under(&changes, "", &talk), all, "{removed_at}");
+    }
+}
+
+#[test]
+fn a_tls_connection_with_an_allowed_domain_outlasts_the_last_rule_with_a_domain() {
+    let mut talk = Talk::tls(&[GOOD], 0);
+    talk.turns.extend([vec![vec![23, 3, 3, 0, 1, 0]], vec![vec![23, 3, 3, 0, 1, 0]]]);
+    let all = talk.frames(9).len();
+    assert_eq!(passed_under(&[(0, ALLOW_LIST), (all - 2, "'deny out any'")], "", &talk), all);
 }
 
 #[test]

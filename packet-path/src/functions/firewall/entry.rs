@@ -12,7 +12,7 @@
 //! before     after a reset: the state before it; release 0.2.0 writes 0
 //! stray      after a reset: 1 if all resets so far had wrong sequence numbers
 //! mark       1 if the flow needs no more reassembly or inspection; 3 if a rule has passed it;
-//!            4 and 12 say the same for its domain; 16 if a UDP flow has opened to show that
+//!            4 and 12 say the same for its domain; 16 if it has opened only to show that
 //! windows    zero, unless the window checks follow the connection; or its tag in 8 bytes, and
 //!            after a mark its first two sequence numbers in the next 8
 //! ```
@@ -29,6 +29,15 @@ const OPEN: u8 = 16;
 
 /// The bit of the first word by which reassembly marks a flow that needs it no more.
 pub(crate) const RELEASED: u64 = 1 << 48;
+/// The same for the reassembler that reads domains.
+pub(crate) const DOMAIN_RELEASED: u64 = RELEASED << 2;
+/// The bit of a flow that has opened only to show its domain.
+pub(super) const PROVISIONAL: u64 = RELEASED << 4;
+
+/// Whether a flow may still ask for a domain that the rules have to judge.
+pub(super) const fn awaits_domain(value: &Value) -> bool {
+    value.0[0] & (PROVISIONAL | DOMAIN_RELEASED) == PROVISIONAL
+}
 
 /// The state of a flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,7 +187,8 @@ pub(crate) fn is_half_open(value: &Value) -> bool {
 pub(crate) fn aborted(value: &Value) -> Option<Value> {
     let before = state_ignoring(value, |_| false).filter(|state| state.is_open())?;
     let flow = Flow { state: FlowState::Tcp(TcpState::Reset), ..Flow::decode(value)? };
-    let reset = Reset { before, is_stray: false }.put_into(flow.encode());
+    let mut reset = Reset { before, is_stray: false }.put_into(flow.encode());
+    reset.0[0] |= value.0[0] & PROVISIONAL;
     Some(with_windows(reset, windows(value)))
 }
 

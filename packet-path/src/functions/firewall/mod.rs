@@ -30,12 +30,13 @@ pub(crate) mod rule_outcomes;
 pub mod tcp_state;
 #[cfg(test)]
 mod tests;
+mod unread;
 
-pub use entry::{Flow, FlowState};
 pub(crate) use entry::{
-    RELEASED, WindowWords, aborted, describe, is_half_open, rewrite, set_phase, windows,
-    with_windows,
+    DOMAIN_RELEASED, RELEASED, WindowWords, aborted, describe, is_half_open, rewrite, set_phase,
+    windows, with_windows,
 };
+pub use entry::{Flow, FlowState};
 
 use crate::functions::connection_tag::{Layout, Steps};
 use crate::functions::firewall::tcp_state::{Segment, Step, TcpState, after_reset, step};
@@ -47,7 +48,7 @@ use crate::nf::{Changes, NetworkFunction, Packet, key_in};
 use crate::packet::headers::udp;
 use crate::packet::parsed::{IpVersion, Transport};
 use crate::verdict::{DropReason, Verdict};
-use entry::{Reset, is_from_high};
+use entry::{Reset, awaits_domain, is_from_high};
 use nearstate_placement::{FlowTuple, Side, StaticMap};
 use nearstate_store::mutant::{self, Mutant};
 use nearstate_store::{Condition, Entry, Fill, Key, Time, Value, Write};
@@ -72,6 +73,8 @@ pub struct Firewall {
     adopts: bool,
     /// Whether window checks keep the windows in the entries up to date.
     has_window_checks: bool,
+    /// Whether a rule has `domain`, so that the chain reads domains.
+    has_domains: bool,
     /// `None` unless the rules judge hairpins.
     forwards: Option<Arc<StaticMap>>,
 }
@@ -87,6 +90,7 @@ impl Firewall {
     #[must_use]
     pub fn new(rules: RuleSet, rule_epoch: u64) -> Self {
         Self {
+            has_domains: rules.all().iter().any(|rule| rule.domains.is_some()),
             rules,
             rule_epoch,
             timeouts: Timeouts::default(),
@@ -398,6 +402,12 @@ impl NetworkFunction for Firewall {
         };
         packet.keeps_source = flow.by_own_address && packet.side == Side::Inside;
         packet.is_of_newer_settings = flow.rule_epoch > self.rule_epoch;
+        if awaits_domain(&entry.value)
+            && !self.has_domains
+            && let Some(verdict) = self.decide_unread(packet, flow, entry, changes, decisions)
+        {
+            return verdict;
+        }
         match packet.parsed.transport {
             // A request in the other direction is no answer, so the rules decide. Its replies find
             // this entry.

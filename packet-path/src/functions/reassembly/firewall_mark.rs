@@ -8,7 +8,7 @@ use super::segment::Segment;
 use super::storage::Found;
 use crate::extension::{Call, Halt};
 use crate::functions::firewall::tcp_state::TcpState;
-use crate::functions::firewall::{self, Flow, FlowState, RELEASED};
+use crate::functions::firewall::{self, DOMAIN_RELEASED, Flow, FlowState, RELEASED};
 use crate::nf::state_key;
 use crate::packet::headers::tcp::flags::{ACK, SYN};
 use nearstate_placement::FlowTuple;
@@ -48,7 +48,7 @@ impl Mark {
     /// That of a reassembler which leaves the firewall's entry alone.
     pub(super) const NONE: Self = Self(0);
     pub(super) const OF_STREAMS: Self = Self(RELEASED);
-    pub(super) const OF_DOMAINS: Self = Self(RELEASED << 2);
+    pub(super) const OF_DOMAINS: Self = Self(DOMAIN_RELEASED);
 
     const fn both(self) -> u64 {
         self.0 * 3

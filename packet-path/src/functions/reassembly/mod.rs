@@ -299,7 +299,7 @@ impl<R: StreamReader> PacketFunction for Reassembler<R> {
     fn process(&self, call: &mut Call<'_>) -> Result<(), Halt> {
         call.inner()?;
         if call.has_requests() {
-            self.reader.amend(call);
+            self.reader.amend(call)?;
             // The packet comes again after that commit, unless a limit refuses its flow.
             let is_marked = self.mark.is_set(call, call.slot(), &call.tuple())?;
             // The segment of a blocked connection must not bring its long lifetime back.

@@ -130,7 +130,9 @@ pub trait StreamReader: Debug + Send + Sync + RefUnwindSafe + 'static {
 
     /// May add to the changes that the firewall has requested for this packet.
     #[doc(hidden)]
-    fn amend(&self, _call: &mut Call<'_>) {}
+    fn amend(&self, _call: &mut Call<'_>) -> Result<(), Halt> {
+        Ok(())
+    }
 
     /// Without this, a handshake has one commit: its second segment has the numbers of both ends.
     #[doc(hidden)]

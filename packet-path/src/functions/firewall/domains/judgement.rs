@@ -2,7 +2,8 @@
 
 use super::{Domains, answers};
 use crate::extension::{Call, Counter, Halt};
-use crate::functions::firewall::{Flow, RELEASED, judge};
+use crate::functions::firewall::entry::PROVISIONAL;
+use crate::functions::firewall::{Flow, judge};
 use crate::functions::reassembly::Ruling;
 use crate::nf::decisions::RuleNumber;
 use crate::nf::rules::{FullRule, Point};
@@ -11,9 +12,6 @@ use nearstate_inspect::domains::{Claim, Domain};
 use nearstate_inspect::{Alert, Audience};
 use nearstate_placement::{FlowTuple, Side};
 use nearstate_store::{Key, Value};
-
-/// The bit in the entry of a UDP flow that has opened only to show its domain.
-const PROVISIONAL: u64 = RELEASED << 4;
 
 /// The first packet of a flow.
 #[derive(Clone, Copy)]
@@ -97,14 +95,18 @@ impl Domains {
             .is_some()
     }
 
-    /// Marks the requested entry, because the rules may change before the flow has its own.
-    pub(super) fn mark_provisional(&self, call: &mut Call<'_>) {
+    /// Marks the requested entry, because the rules may change while the flow awaits its domain.
+    pub(super) fn mark_provisional(&self, call: &mut Call<'_>) -> Result<(), Halt> {
         let key = state_key::firewall(call.tenant(), &call.tuple());
-        if let Some(write) = call.requested(&key)
-            && Opening::decode(&key, write.value).is_some_and(|it| self.awaits_domain(&it))
-        {
+        let requested = call.requested(&key).and_then(|it| Opening::decode(&key, it.value));
+        let Some(new) = requested else { return Ok(()) };
+        let old = Opening::of(call)?.filter(|old| old.rule_epoch == new.rule_epoch);
+        let is_provisional = old.is_some_and(|old| old.is_provisional)
+            || new.rule_epoch == self.rule_epoch && self.awaits_domain(&new);
+        if let Some(write) = call.requested(&key).filter(|_| is_provisional) {
             write.value.0[0] |= PROVISIONAL;
         }
+        Ok(())
     }
 
     fn first_rule(

@@ -222,10 +222,8 @@ impl StreamReader for Domains {
             || flow.rule_epoch != self.rule_epoch && call.peek(call.slot(), &key)?.is_some())
     }
 
-    fn amend(&self, call: &mut Call<'_>) {
-        if matches!(call.packet().parsed.transport, Transport::Udp) {
-            self.mark_provisional(call);
-        }
+    fn amend(&self, call: &mut Call<'_>) -> Result<(), Halt> {
+        self.mark_provisional(call)
     }
 
     fn begin(&self, memory: &mut Memory) {
