@@ -57,6 +57,8 @@ pub enum Subject {
     Policy,
     /// Nodes do not serve tenants as their files say.
     Tenants,
+    /// Nodes do not hear each other on a link that they share.
+    Links,
 }
 
 impl Subject {
@@ -78,6 +80,7 @@ impl Subject {
             Self::Feeds => "feeds",
             Self::Policy => "policy",
             Self::Tenants => "tenants",
+            Self::Links => "links",
             Self::Node(_) => "nodes",
         }
     }

@@ -26,6 +26,7 @@ impl ClusterStatus {
             self.backends_down(),
             self.failing_feeds(),
             self.skipped_verdicts(),
+            self.split_links(),
             self.split_vlans(),
             self.unserved_tenants(),
             self.changing_voters(),
@@ -126,6 +127,23 @@ impl ClusterStatus {
              config diff FILE` or `tenant apply --dry-run FILE` names, \
              and set `unsupported = \"refuse\"`.",
         ))
+    }
+
+    /// A single node with a silent port either yields and reports that, or is the last one there.
+    fn split_links(&self) -> Option<Finding> {
+        let counters = self.reports().flat_map(|(_, report)| &report.counters);
+        let mut seen = BTreeSet::new();
+        let silent = counters.filter_map(|(name, _)| name.strip_prefix("port_silent:"));
+        let split = Vec::from_iter(BTreeSet::from_iter(silent.filter(|it| !seen.insert(*it))));
+        (!split.is_empty()).then(|| {
+            Finding::warning(
+                Subject::Links,
+                format!("Several nodes are active on {}, and hear no host.", split.join(", ")),
+                "Hosts there may be cut off, and the nodes cannot tell which port is blocked. \
+                 Check their ports of the switch. Meanwhile, `nearstate drain NODE --withdraw` \
+                 takes a node with such a port out.",
+            )
+        })
     }
 
     fn split_vlans(&self) -> Option<Finding> {
@@ -619,6 +637,19 @@ mod tests {
             status.map.members.pop();
             assert!(status.is_healthy());
         }
+    }
+
+    #[test]
+    fn a_silent_port_counts_only_if_several_nodes_have_it() {
+        let silent_at = |nodes: usize| {
+            found(|answers| {
+                for report in answers.iter_mut().flatten().take(nodes) {
+                    report.counters.push(("port_silent:inside".into(), 1));
+                }
+            })
+        };
+        assert_eq!(silent_at(1), []);
+        assert!(silent_at(2)[0].1.contains("Several nodes are active on inside"));
     }
 
     #[test]

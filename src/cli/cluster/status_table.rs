@@ -49,6 +49,7 @@ pub(super) fn as_tables(seen: &ClusterStatus, width: usize) -> String {
         Subject::Services,
         Subject::Feeds,
         Subject::Policy,
+        Subject::Links,
         Subject::Tenants,
         Subject::Voters,
         Subject::Room,

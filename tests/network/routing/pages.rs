@@ -1,12 +1,13 @@
 //! The manual's pages on one switch, on leaf and spine, and on two providers.
 
 use super::fabric::Fabric;
-use crate::rig::{CLIENT, NODES, SERVER, TIMEOUT, WAIT, can_use};
+use crate::rig::{CLIENT, NODES, PROGRAM, SERVER, TIMEOUT, WAIT, can_use};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
 
 const ALL: [&str; 3] = ["n1", "n2", "n3"];
 const AS_CLIENT: &str = "ip addr add 10.0.0.7/24 dev eth0; ip route add default via 10.0.0.1";
+const METRICS: &str = "127.0.0.1:9001";
 const AS_SERVER: &str = "ip addr add 203.0.113.7 dev lo";
 
 fn blocks(page: &'static str, language: &str) -> Vec<&'static str> {
@@ -109,6 +110,53 @@ fn one_switch_sees_one_move_for_each_failover_also_if_backups_forward() {
     fabric.ask(&format!("drain {third} --withdraw"));
     fabric.running.remove(&after_moves(&fabric, 3));
     assert_ne!(after_moves(&fabric, 4), third);
+}
+
+#[test]
+fn a_node_that_starts_behind_a_blocked_port_is_reported_and_gets_no_traffic() {
+    const PAGE: &str = include_str!("../../../docs/one-switch.md");
+    if !can_use(&["bridge", "ping", "sysctl"]) {
+        return;
+    }
+    let mut fabric = Fabric::new(4);
+    for node in ["n1", "n2", "n3", "n4"] {
+        for port in ["eth1", "eth2"] {
+            fabric.cable(node, port, NODES, &format!("{node}-{port}"));
+        }
+    }
+    fabric.sh(NODES, blocks(PAGE, "sh")[0]);
+    // The page's script connects only three nodes.
+    fabric.sh(NODES, "ip link set n4-eth2 master outside");
+    fabric.plug(SERVER, "eth0", "outside");
+    fabric.sh(SERVER, "ip addr add 192.0.2.1/24 dev eth0");
+    // No host is inside, as in the untagged VLAN of a trunk.
+    let tables = blocks(PAGE, "toml")[0];
+    fabric.start(&format!("metrics = '{METRICS}'\n{tables}[router]\npoll-ms = 300"));
+    fabric.until_said("status", "passes no frames", 1);
+    let is_active_outside = |fabric: &Fabric, node: &str| {
+        let said = fabric.ask(&format!("neighbours --only {node}"));
+        said.lines().any(|it| it.contains("outside") && it.contains("active"))
+    };
+    WAIT.until("n4 yields", || !is_active_outside(&fabric, "n4"));
+
+    // The last healthy node hears nothing inside either, but must not yield to n4.
+    fabric.sh(NODES, "ip link set n2-eth1 down; ip link set n3-eth1 down");
+    fabric.until_said("status", "Several nodes are active on inside", 1);
+    fabric.until_said("status --json", "\"ports_blocked\": 1", 0);
+    assert!(is_active_outside(&fabric, "n1") && !is_active_outside(&fabric, "n4"));
+
+    fabric.plug(CLIENT, "eth0", "inside");
+    fabric.sh(CLIENT, AS_CLIENT);
+    fabric.until_reached("192.0.2.1");
+    fabric.until_said("status", "passes no frames", 1);
+    let to_stop = |node| {
+        fabric.rig.attempt(node, &format!("{PROGRAM} ready --to-stop --metrics {METRICS}")).1
+    };
+    assert!(to_stop("n1").contains("`inside` works at no other node"));
+    assert!(!to_stop("n4").contains("works at no other node"));
+
+    fabric.sh(NODES, "ip link set n4-eth1 master inside");
+    fabric.until_said("status", "passes no frames", 0);
 }
 
 #[test]

@@ -5,8 +5,11 @@ use core::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use tokio::sync::Notify;
 
-/// Marks the duty on a wire that passes no frames.
+/// The bits of a wire's cell that hold the duty. The others hold its [`Hearing`].
+const DUTY_BITS: u8 = 0x0f;
 const IS_BLOCKED: u8 = 0x80;
+const IS_UNHEARD: u8 = 0x40;
+const HAS_MET: u8 = 0x20;
 
 /// The nodes that take part in the election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +34,17 @@ impl Duty {
     pub const fn name(self) -> &'static str {
         ["candidate", "active", "backup"][self as usize]
     }
+}
+
+/// What a node knows about the frames that reach it on a wire.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Hearing {
+    /// Whether backups poll here, and no node or host has spoken lately.
+    pub is_unheard: bool,
+    /// Whether the node has ever heard another one here.
+    pub has_met: bool,
+    /// Whether the node hears neither the other nodes that it expects here, nor a host.
+    pub is_blocked: bool,
 }
 
 /// How well a node could serve as the active one.
@@ -176,20 +190,23 @@ impl ElectionBoard {
     }
 
     pub fn duty(&self, wire: Wire) -> Duty {
-        let code = || usize::from(self.duties[usize::from(wire.0)].load(Relaxed) & !IS_BLOCKED);
+        let code = || usize::from(self.duties[usize::from(wire.0)].load(Relaxed) & DUTY_BITS);
         match self.electorate() {
             Electorate::None | Electorate::Alone => Duty::Active,
             Electorate::Several => [Duty::Candidate, Duty::Active, Duty::Backup][code()],
         }
     }
 
-    /// Whether the node hears neither the other nodes of a wire any longer, nor a host.
-    pub fn is_blocked(&self, wire: Wire) -> bool {
-        self.duties[usize::from(wire.0)].load(Relaxed) & IS_BLOCKED != 0
+    pub fn hearing(&self, wire: Wire) -> Hearing {
+        let cell = self.duties[usize::from(wire.0)].load(Relaxed);
+        let has = |bit| cell & bit != 0;
+        Hearing { is_unheard: has(IS_UNHEARD), has_met: has(HAS_MET), is_blocked: has(IS_BLOCKED) }
     }
 
-    pub(super) fn set_duty(&self, wire: Wire, duty: Duty, is_blocked: bool) {
-        let mark = if is_blocked { IS_BLOCKED } else { 0 };
-        self.set(&self.duties[usize::from(wire.0)], duty as u8 | mark);
+    pub(super) fn set_duty(&self, wire: Wire, duty: Duty, hearing: Hearing) {
+        let marks = (u8::from(hearing.is_unheard) * IS_UNHEARD)
+            | (u8::from(hearing.has_met) * HAS_MET)
+            | (u8::from(hearing.is_blocked) * IS_BLOCKED);
+        self.set(&self.duties[usize::from(wire.0)], duty as u8 | marks);
     }
 }

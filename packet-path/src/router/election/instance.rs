@@ -4,8 +4,8 @@
 //! an active node nor a better candidate speaks. So several backups cause only one move. Steps are
 //! counted, not timed, so a pause of the node cannot shorten its wait.
 
-use super::Duty;
 use super::damping::Damping;
+use super::{Duty, Hearing};
 use nearstate_store::{Address, Time};
 
 /// Polls or hellos that a backup misses before it becomes a candidate.
@@ -88,6 +88,10 @@ pub(super) struct Instance {
     unheard_hellos: u8,
     /// Whether the node has ever heard another one here, also before its link went down.
     has_met: bool,
+    /// Whether other members have met here. A node that starts behind a blocked port meets none.
+    expects_nodes: bool,
+    /// Whether a node or a host has spoken since the link came up.
+    has_heard: bool,
     /// Whether a hello has come since the last silence. A slow candidate is no lost active node.
     has_heard_active: bool,
     damping: Damping,
@@ -107,6 +111,8 @@ impl Default for Instance {
             last_host: None,
             unheard_hellos: 0,
             has_met: false,
+            expects_nodes: false,
+            has_heard: false,
             has_heard_active: false,
             damping: Damping::default(),
         }
@@ -122,18 +128,33 @@ impl Instance {
         }
     }
 
-    /// Whether the node once shared the link with another one, and now has it alone.
+    /// Whether the node should share the link with another one, but has it alone.
     pub(super) fn is_left_alone(&self) -> bool {
-        self.duty() == Duty::Active && self.facts.has_polls && self.has_met && !self.is_followed
+        let is_shared = self.has_met || self.expects_nodes;
+        self.duty() == Duty::Active && self.facts.has_polls && is_shared && !self.is_followed
     }
 
-    /// Whether the port has its carrier, but seems to pass no frames.
-    pub(super) fn is_blocked(&self) -> bool {
-        self.is_left_alone() && self.unheard_hellos >= UNHEARD_HELLOS
+    pub(super) fn hearing(&self) -> Hearing {
+        let is_silent = self.unheard_hellos >= UNHEARD_HELLOS;
+        Hearing {
+            is_unheard: self.facts.has_polls
+                && !self.facts.is_alone
+                && (is_silent || !self.has_heard),
+            has_met: self.facts.has_polls && self.has_met,
+            is_blocked: self.is_left_alone() && is_silent,
+        }
+    }
+
+    /// Lets silence count from now on, because only now does the node begin to ask hosts.
+    pub(super) fn expect_nodes(&mut self) {
+        if !self.has_met && !self.expects_nodes && !self.facts.is_alone {
+            self.has_heard &= self.unheard_hellos < UNHEARD_HELLOS;
+            (self.expects_nodes, self.unheard_hellos) = (true, 0);
+        }
     }
 
     pub(super) fn on_host(&mut self, host: Address) {
-        (self.last_host, self.unheard_hellos) = (Some(host), 0);
+        (self.last_host, self.unheard_hellos, self.has_heard) = (Some(host), 0, true);
     }
 
     pub(super) const fn rank(&self) -> Rank {
@@ -163,8 +184,8 @@ impl Instance {
                 *self = Self { facts, state: State::Active { hello_at: NEVER }, ..Self::default() }
             }
             _ if !facts.is_present => {
-                let Self { has_met, last_host, .. } = *self;
-                *self = Self { facts, has_met, last_host, ..Self::default() };
+                let Self { has_met, expects_nodes, last_host, .. } = *self;
+                *self = Self { facts, has_met, expects_nodes, last_host, ..Self::default() };
             }
             State::Absent => self.stand(now, false),
             State::Active { .. } if before.merit.leads_link && !facts.merit.leads_link => {
@@ -230,7 +251,7 @@ impl Instance {
     pub(super) fn on_message(&mut self, now: Time, kind: Kind, sender: Rank) -> bool {
         let own = self.rank();
         if sender.node != own.node {
-            self.unheard_hellos = 0;
+            (self.unheard_hellos, self.has_heard) = (0, true);
             self.has_met = !self.facts.is_alone;
         }
         match (self.state, kind) {

@@ -108,7 +108,7 @@ impl Vrf {
         work: impl FnOnce(&mut Instance) -> T,
     ) -> Option<T> {
         let instance = self.elections.all.get_mut(usize::from(id.0))?;
-        let before = (instance.duty(), instance.is_blocked());
+        let before = (instance.duty(), instance.hearing());
         let result = work(instance);
         if instance.due_at < self.elections.due_at.unwrap_or(NEVER) {
             self.elections.due_at = Some(instance.due_at);
@@ -116,7 +116,7 @@ impl Vrf {
         if core::mem::take(&mut instance.has_lost_active) {
             self.layout.board.election.losses.notify_one();
         }
-        if (instance.duty(), instance.is_blocked()) != before {
+        if (instance.duty(), instance.hearing()) != before {
             self.post_duty(id);
         }
         Some(result)
@@ -130,7 +130,7 @@ impl Vrf {
         let board = &self.layout.board.election;
         let instance = &mut self.elections.all[usize::from(id.0)];
         let is_active = instance.duty() == Duty::Active;
-        board.set_duty(wire, instance.duty(), instance.is_blocked());
+        board.set_duty(wire, instance.duty(), instance.hearing());
         if is_lead {
             board.set_leads(before.link, is_active);
         }
@@ -156,6 +156,13 @@ impl Vrf {
     pub(in crate::router) fn recheck_elections(&mut self) {
         for id in self.layout.ids() {
             self.with_instance(id, |instance| instance.recheck(Time(0)));
+        }
+    }
+
+    pub(super) fn expect_nodes(&mut self, attachment: &str) {
+        let is_named = |id: &_| self.layout.attachment(*id).is_some_and(|it| it.name == attachment);
+        if let Some(id) = self.layout.ids().find(is_named) {
+            self.with_instance(id, Instance::expect_nodes);
         }
     }
 

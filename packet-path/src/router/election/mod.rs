@@ -19,7 +19,7 @@ mod instances;
 mod message;
 
 pub(crate) use board::Fitness;
-pub use board::{Duty, ElectionBoard, Electorate};
+pub use board::{Duty, ElectionBoard, Electorate, Hearing};
 pub(super) use instances::Instances;
 pub(super) use message::is_election;
 
@@ -46,6 +46,12 @@ impl Router {
     /// Whether [`Self::follow_election`] has work, so that the thread must not sleep.
     pub(crate) fn has_election_news(&self) -> bool {
         self.election_changes != self.own.layout.board.election.changes()
+    }
+
+    /// Tells the election that other members share this attachment, so silence there is a fault.
+    #[doc(hidden)]
+    pub fn expect_nodes(&mut self, attachment: &str) {
+        self.own.expect_nodes(attachment);
     }
 
     /// Sets how well the node could serve as the active one. The first packet thread decides that.

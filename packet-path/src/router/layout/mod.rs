@@ -12,6 +12,7 @@ mod of_tenant;
 pub use board::{BfdStanding, Board, Conflict, GatewayStatus, SilentHop, UnknownVlan};
 pub use build::LayoutParts;
 
+use super::election::Hearing;
 use super::neighbours::Station;
 use super::peers::{BfdEnds, Exchange};
 use super::routes::Routes;
@@ -262,7 +263,14 @@ impl Layout {
 
     /// Returns the attachments that have their carrier, but seem to pass no frames.
     pub fn blocked(&self) -> impl Iterator<Item = &String> {
-        self.attachments().filter(|it| self.board.election.is_blocked(it.wire())).map(|it| &it.name)
+        self.heard_so(|it| it.is_blocked)
+    }
+
+    /// Returns the attachments with a hearing that passes this test.
+    #[doc(hidden)]
+    pub fn heard_so(&self, test: fn(Hearing) -> bool) -> impl Iterator<Item = &String> {
+        let passes = move |it: &&Attachment| test(self.board.election.hearing(it.wire()));
+        self.attachments().filter(passes).map(|it| &it.name)
     }
 
     /// Checks that the chain has none of the router's addresses inside, and none of this node's.

@@ -1,7 +1,7 @@
 //! Routers with a VLAN and a tenant on a learning switch, under failures that a seed draws.
 
 use super::*;
-use crate::router::election::{Duty, Electorate, Fitness};
+use crate::router::election::{Duty, Electorate, Fitness, Hearing};
 use crate::router::tenants::{Directory, Listing, TenantRouting};
 use nearstate_store::TenantId;
 use nearstate_store::splitmix::splitmix64;
@@ -223,6 +223,30 @@ fn a_series_of_short_pauses_stops_moving_the_shared_address_but_a_kill_still_doe
     let moves = [220; 7].map(|time_ms| moves_by(Fault::Pause, time_ms));
     assert_eq!([moves[0], moves[6]], [VLANS.len(), 0], "{moves:?}");
     assert_eq!(moves_by(Fault::Kill, 1500), VLANS.len());
+}
+
+#[test]
+fn a_node_that_starts_behind_a_blocked_port_notices_it_once_it_expects_other_nodes() {
+    for fault in [Some(Fault::Partition), None] {
+        let mut switch = Switch { nodes: vec![Node::new(0)], ..Switch::default() };
+        switch.nodes[0].fault = fault;
+        let hearing = |it: &Switch| {
+            let layout = it.nodes[0].world.router.layout();
+            layout.board.election.hearing(layout.named("inside").unwrap().wire())
+        };
+        let unheard = Hearing { is_unheard: true, ..Hearing::default() };
+        switch.run_ms(5000);
+        assert_eq!(hearing(&switch), unheard);
+        switch.nodes[0].world.router.expect_nodes("inside");
+        switch.run_ms(900);
+        assert_eq!(hearing(&switch), unheard);
+        if fault.is_none() {
+            switch.active();
+        }
+        switch.run_ms(1100 * u64::from(fault.is_some()));
+        let is_blocked = fault.is_some();
+        assert_eq!(hearing(&switch), Hearing { is_unheard: is_blocked, is_blocked, ..unheard });
+    }
 }
 
 #[test]

@@ -108,6 +108,8 @@ pub(super) fn standing(state: &NodeState, routing: &Routing) -> Standing {
             .bgp()
             .is_some_and(|it| it.router_id.is_some() && it.obstacle.is_none()),
         lacking: layout.lacking(&state.served().default.chain.topology()),
+        unheard: layout.heard_so(|it| it.is_unheard).cloned().collect(),
+        shared: layout.heard_so(|it| it.has_met).cloned().collect(),
         silent: routing.silent_hops(),
         is_new: super::member_watch::is_new(state),
         bfd: layout.bfd_ends(),

@@ -1,7 +1,9 @@
-//! Tells whether routers would lose their last route to the cluster if this node ended.
+//! Tells whether hosts or routers would lose their last way to the cluster if this node ended.
 //!
 //! A restarted node votes long before a router that delays new sessions has its routes again.
 
+use super::member_watch::ask_members;
+use crate::pipe::Stages as _;
 use crate::service::messages::routing_state::{BgpState, RoutingQuestion, RoutingState};
 use crate::service::state::node_state::NodeState;
 use core::time::Duration;
@@ -10,8 +12,24 @@ use std::collections::BTreeSet;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Names the attachments where other members have BGP peers too, but only this node announces.
 pub(super) async fn obstacles(state: &NodeState) -> Vec<String> {
+    let (links, routes) = tokio::join!(last_links(state), last_routes(state));
+    [links, routes].concat()
+}
+
+/// Names the attachments that this node has, and that all other members lack.
+async fn last_links(state: &NodeState) -> Vec<String> {
+    let Some(routing) = state.routing() else { return Vec::new() };
+    let others = ask_members(state).await.into_values().map(|it| it.lacking);
+    let lacking = others.reduce(|common, it| &common & &it).unwrap_or_default();
+    let layout = routing.layout();
+    let own = layout.lacking(&state.served().default.chain.topology());
+    let words = |name| format!("`{name}` works at no other node: see `nearstate status`");
+    lacking.difference(&own).filter(|name| layout.named(name).is_some()).map(words).collect()
+}
+
+/// Names the attachments where other members have BGP peers too, but only this node announces.
+async fn last_routes(state: &NodeState) -> Vec<String> {
     let Some(own) = state.routing().and_then(super::answers::bgp) else {
         return Vec::new();
     };

@@ -4,7 +4,8 @@
 //!
 //! A node that lacks an attachment which another one has withdraws its routes. If all lack it, they
 //! go on, because the other attachments still work. For a blocked port it also hands the shared
-//! addresses of its other links over.
+//! addresses of its other links over. A node that starts behind a blocked port learns from the
+//! other members that it should hear them there.
 //!
 //! The BFD peers of a member learn at once that its process has died. The kernel closes the
 //! sessions of a killed routing daemon, but knows nothing of a node's. It does close the node's
@@ -14,6 +15,7 @@
 
 use super::flapping::TakeoverWatch;
 use crate::pipe::Stages as _;
+use crate::pipe::driver::errands::Edge;
 use crate::router::peers::BfdEnds;
 use crate::service::messages::routing_state::{RoutingQuestion, RoutingState, Standing};
 use crate::service::routing::{Outages, Routing};
@@ -71,6 +73,32 @@ fn yield_if_blocked(routing: &Routing, lacking: &BTreeSet<String>, others: &Stan
     }
 }
 
+/// Counts a member as lacking a port that is blocked here, unless it hears a node or a host there.
+fn doubt_unheard(blocked: &BTreeSet<String>, others: &mut Standings) {
+    for other in others.values_mut() {
+        other.lacking.extend(&other.unheard & blocked);
+    }
+}
+
+/// Returns the attachments where this node has never met another one, and hears no host.
+fn lonely(routing: &Routing) -> BTreeSet<String> {
+    routing.layout().heard_so(|it| it.is_unheard && !it.has_met).cloned().collect()
+}
+
+/// Tells the election where other members have met, but this node has met none.
+async fn expect_nodes(routing: &Routing, others: &Standings) {
+    let mut names = lonely(routing);
+    names.retain(|name| others.values().any(|it| it.shared.contains(name)));
+    if !names.is_empty() {
+        // The thread must not free the names.
+        let tell = move |edge: &mut Edge<'_>| {
+            names.iter().for_each(|name| edge.router.expect_nodes(name));
+            names
+        };
+        routing.ask_pipe(tell).await;
+    }
+}
+
 /// Lets the store replace the owners on a host as soon as the election on a link misses that host.
 pub(super) async fn follow_losses(state: &NodeState, store: &Store) {
     let Some(routing) = state.routing() else { return core::future::pending().await };
@@ -105,6 +133,7 @@ fn needs_standings(state: &NodeState, routing: &Routing) -> bool {
     let uplinks = state.served().default.chain.topology().uplinks;
     routing.bgp().is_some()
         || routing.layout().blocked().next().is_some()
+        || !lonely(routing).is_empty()
         || routing.layout().gateways.iter().any(|it| it.has_bfd)
         || uplinks.iter().any(|it| it.is_down() && it.terms.end_after_s.is_some())
         || state.edge.thread.get().is_some() && (is_new(state) || !routing.silent_hops().is_empty())
@@ -130,7 +159,7 @@ async fn is_refused(address: SocketAddr) -> bool {
 }
 
 /// Returns the standings of the members that answer.
-async fn ask_members(state: &NodeState) -> Standings {
+pub(super) async fn ask_members(state: &NodeState) -> Standings {
     let map = state.cluster.view.map();
     let me = state.cluster.me;
     let others = map.members.iter().filter(|it| it.id != me && it.state.is_live());
@@ -181,13 +210,18 @@ pub(crate) async fn run(state: &NodeState, store: &Store) {
                 let lacking = routing.layout().lacking(&state.served().default.chain.topology());
                 let lasting = &core::mem::replace(&mut lacked, lacking) & &lacked;
                 if needs_standings(state, routing) {
-                    questions.push(async move { (lasting, ask_members(state).await) });
+                    questions.push(async move {
+                        let answers = ask_members(state).await;
+                        expect_nodes(routing, &answers).await;
+                        (lasting, answers)
+                    });
                 } else {
                     routing.outages.send_replace(Outages::default());
                     yield_if_blocked(routing, &lasting, &Standings::new());
                 }
             }
-            Some((lasting, answers)) = questions.next() => {
+            Some((lasting, mut answers)) = questions.next() => {
+                doubt_unheard(&routing.layout().blocked().cloned().collect(), &mut answers);
                 routing.layout().board.set_outdone(is_outdone(&lasting, &answers));
                 known.extend(answers);
                 // One late answer must not turn these decisions.
@@ -237,6 +271,17 @@ mod tests {
             [dead(&old, &new), dead(&new, &old), dead(&old, &Standing::default())],
             [1, 1, 0]
         );
+    }
+
+    #[test]
+    fn a_node_with_a_silent_port_gives_way_only_to_one_that_hears_frames_there() {
+        let inside = BTreeSet::from(["inside".to_owned()]);
+        for (unheard, gives_way) in [(BTreeSet::new(), true), (inside.clone(), false)] {
+            let other = Standing { unheard, is_announcing: true, ..Standing::default() };
+            let mut others = [(NodeId(2), other)].into();
+            doubt_unheard(&inside, &mut others);
+            assert_eq!(is_outdone(&inside, &others), gives_way);
+        }
     }
 
     #[test]

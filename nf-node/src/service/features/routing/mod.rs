@@ -3,7 +3,7 @@
 mod announcements;
 mod answers;
 mod flapping;
-mod last_announcer;
+mod last_way;
 mod member_watch;
 mod metrics;
 pub(crate) mod orders;
@@ -55,6 +55,7 @@ impl Feature for Routing {
         let Some(routing) = node.routing() else { return };
         counts.add("attachments_misplaced", misfits(&routing.layout(), &topology).len() as u64);
         counts.add("ports_blocked", routing.layout().board.election.is_yielding().into());
+        counts.0.extend(routing.layout().blocked().map(|name| (format!("port_silent:{name}"), 1)));
         tenant_faults::add_to(counts, &routing.layout(), &node.served().roster);
         counts.add("address_flaps", routing.is_flapping.load(Ordering::Relaxed).into());
         if let Some(bgp) = answers::bgp(routing) {
@@ -65,7 +66,7 @@ impl Feature for Routing {
     }
 
     fn obstacles_to_stop<'a>(&'a self, node: &'a NodeState) -> BoxFuture<'a, Vec<String>> {
-        Box::pin(last_announcer::obstacles(node))
+        Box::pin(last_way::obstacles(node))
     }
 
     fn families(&self) -> &'static [Definition] {

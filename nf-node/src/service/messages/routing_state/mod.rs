@@ -142,6 +142,12 @@ pub(crate) struct Standing {
     pub(crate) is_announcing: bool,
     /// The attachments with a link or an uplink that is down.
     pub(crate) lacking: BTreeSet<String>,
+    /// The attachments where the node hears no node and no host, so that its port may be blocked.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) unheard: BTreeSet<String>,
+    /// The attachments where it has heard another node.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) shared: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "DeadHops::is_empty")]
     pub(crate) silent: DeadHops,
     /// Whether the node has just started, so that `silent` may be incomplete.
