@@ -15,6 +15,7 @@ mod export;
 mod files;
 mod holdings;
 mod line;
+mod loss_mark;
 pub(crate) mod messages;
 mod recorder;
 mod search;

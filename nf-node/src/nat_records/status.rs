@@ -1,6 +1,7 @@
 //! What the threads of the records tell metrics and questions.
 
 use super::files::Archive;
+use super::line::Utc;
 use super::sightings::Sightings;
 use crate::config::nat_records::{CollectorConfig, NatRecordsConfig};
 use core::sync::atomic::Ordering::Relaxed;
@@ -72,10 +73,20 @@ impl RecordsStatus {
     /// Counts lost records. Those of a removed file are not among them.
     pub(super) fn note_loss(&self, records: u64) {
         self.lost.fetch_add(records, Relaxed);
-        self.loss_shown_until_ms.store(*self.round_ms.borrow() + LOSS_SHOWN_MS, Relaxed);
+        self.show_loss(Utc(*self.round_ms.borrow()));
+    }
+
+    pub(super) fn show_loss(&self, at: Utc) {
+        self.loss_shown_until_ms.store(at.0 + LOSS_SHOWN_MS, Relaxed);
     }
 
     pub(crate) fn has_recent_loss(&self) -> bool {
-        *self.round_ms.borrow() < self.loss_shown_until_ms.load(Relaxed)
+        self.recent_loss().is_some()
+    }
+
+    /// Returns the time of the last loss, while that is news.
+    pub(super) fn recent_loss(&self) -> Option<Utc> {
+        let until_ms = self.loss_shown_until_ms.load(Relaxed);
+        (*self.round_ms.borrow() < until_ms).then(|| Utc(until_ms - LOSS_SHOWN_MS))
     }
 }

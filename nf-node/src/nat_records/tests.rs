@@ -285,6 +285,17 @@ fn lines_wait_for_a_full_disk_and_their_loss_is_counted_and_recorded() {
 }
 
 #[test]
+fn the_mark_of_a_loss_keeps_its_time_until_it_is_removed() {
+    let scratch = tempfile::tempdir().unwrap();
+    let archive = status(scratch.path()).archive;
+    let mut mark = super::loss_mark::LossMark::read(&archive);
+    for at in [Some(Utc(START_MS)), Some(Utc(START_MS + 1)), None] {
+        mark.set(at);
+        assert_eq!(super::loss_mark::LossMark::read(&archive).at(), at);
+    }
+}
+
+#[test]
 fn files_expire_but_not_by_a_jump_of_the_clock() {
     let scratch = tempfile::tempdir().unwrap();
     let archive = status(scratch.path()).archive;

@@ -3,6 +3,7 @@
 use super::book::{Book, Page, RoundFacts, ShardRound, Turn, Update};
 use super::holdings::{Names, Tenants};
 use super::line::{Cause, Day};
+use super::loss_mark::LossMark;
 use super::search::cause_words;
 use super::sightings::Sighting;
 use super::status::RecordsStatus;
@@ -37,6 +38,16 @@ pub(super) fn run(status: &Arc<RecordsStatus>, mut rounds: mpsc::Receiver<Round>
     let mut translator = Translator::default();
     let mut spool = Spool::new(WAITING_BYTES_MAX);
     let mut expired = None;
+    let mut loss_mark = LossMark::read(&status.archive);
+    if let Some(at) = loss_mark.at() {
+        status.show_loss(at);
+        status.gaps.fetch_add(1, Relaxed);
+        tracing::error!(
+            until = %at,
+            "this node has lost NAT records before its restart; `nearstate nat who` shows whether \
+             other nodes have them"
+        );
+    }
     while let Some(round) = rounds.blocking_recv() {
         let facts = round.facts;
         let turn = book
@@ -56,6 +67,8 @@ pub(super) fn run(status: &Arc<RecordsStatus>, mut rounds: mpsc::Receiver<Round>
             book.restart();
         }
         status.round_ms.send_replace(facts.asked.0);
+        let is_failing = status.is_failing.load(Relaxed);
+        loss_mark.set(is_failing.then_some(facts.at).or_else(|| status.recent_loss()));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Client, eventually, output};
 use crate::outputs::request;
-use crate::process::{Node, TIMEOUT, form, join, own_address, start};
+use crate::process::{Node, PROGRAM, TIMEOUT, form, join, own_address, start};
 use crate::sender::{Sender, WEB};
 use crate::settings::{edit, host, wait_for_replicas};
 use nearstate_nf_node::packet::PacketBuilder;
@@ -51,6 +51,40 @@ fn assert_holder(node: &Node, what: &str, at_ms: u64, host: &str) {
 fn open_tunnel(sender: &mut Sender, inside: Endpoint) -> Endpoint {
     let frame = PacketBuilder::other(inside, WEB, 47).payload(&[0; 8]).build();
     eventually(|| sender.pass_frame(Side::Inside, &frame).ok()).source
+}
+
+#[test]
+fn records_that_wait_for_a_full_disk_hold_a_restart_back_and_their_loss_outlasts_it() {
+    let scratch = tempfile::tempdir().unwrap();
+    let directory = scratch.path();
+    let config = recording(
+        directory,
+        "n1",
+        &format!("metrics = '{}:9301'\n{}", own_address(), form(directory)),
+    );
+    let mut node = start(directory, "n1.toml", &config);
+    let files =
+        || directory.join("n1").read_dir().into_iter().flatten().map(|it| it.unwrap().path());
+    let file_of = |kind: &str| files().find(|it| it.extension().is_some_and(|it| it == kind));
+    let today = eventually(|| file_of("jsonl"));
+    let says = |node: &Node, words| node.printed("status").contains(words);
+    node.end_by(Signal::KILL);
+    std::fs::remove_file(&today).unwrap();
+    std::os::unix::fs::symlink("/dev/full", &today).unwrap();
+    let mut node = start(directory, "n1.toml", &config);
+    eventually(|| says(&node, "cannot write its NAT records").then_some(()));
+    let mut to_stop = Command::new(PROGRAM);
+    to_stop.args(["ready", "--to-stop"]).env("NEARSTATE_CONFIG", directory.join("n1.toml"));
+    let refusal = String::from_utf8(to_stop.output().unwrap().stdout).unwrap();
+    assert!(refusal.contains("NAT records wait in memory"), "{refusal}");
+
+    eventually(|| file_of("loss"));
+    assert!(!says(&node, "has lost NAT records"));
+    node.end_by(Signal::KILL);
+    std::fs::remove_file(&today).unwrap();
+    let node = start(directory, "n1.toml", &config);
+    eventually(|| says(&node, "has lost NAT records").then_some(()));
+    assert!(!says(&node, "cannot write its NAT records"));
 }
 
 #[test]

@@ -101,6 +101,12 @@ impl Feature for NatRecords {
         counts.add("nat_exports_failing", failing.count() as u64);
     }
 
+    fn obstacles_to_stop<'a>(&'a self, _: &'a NodeState) -> BoxFuture<'a, Vec<String>> {
+        let failing = self.records.iter().filter(|it| it.is_failing.load(Relaxed));
+        let words = |_| "NAT records wait in memory: make room on their disk".to_owned();
+        Box::pin(core::future::ready(failing.map(words).collect()))
+    }
+
     fn families(&self) -> &'static [Definition] {
         metrics::Family::ALL
     }
