@@ -146,8 +146,14 @@ impl ClusterClient {
     pub(crate) async fn map_reply(&self) -> Result<Reply<Map>, RequestError> {
         let reply =
             self.send(To::Any, &Request::GetMap { newer_than: Epoch(0), wait_ms: 0 }).await?;
-        let Response::Map(map) = reply.answer else {
-            return Err(RequestError::Unexpected(reply.node));
+        let map = match reply.answer {
+            Response::Map(map) => map,
+            Response::NoNewerMap => {
+                let reason = "this node is still forming or restoring its cluster; try again";
+                let reason = reason.to_owned();
+                return Err(RequestError::Refused { node: reply.node, reason, retry: true });
+            }
+            _ => return Err(RequestError::Unexpected(reply.node)),
         };
         self.learn_members(&map);
         let name = self.peer(reply.node.address).name.or(reply.node.name);
