@@ -1,7 +1,7 @@
 //! Three nodes with a directory and an address each, as on three hosts. An operator upgrades them
 //! one by one, as `docs/changes.md` says, and accidents kill them.
 
-use crate::process::{Node, PROGRAM, TIMEOUT, command_of, form, join, own_address, ready};
+use crate::process::{Node, PROGRAM, Starting, TIMEOUT, command_of, form, join, own_address};
 use crate::traffic::Traffic;
 use nearstate_placement::messages::api::Request;
 use nearstate_store::{Epoch, ShardId};
@@ -43,12 +43,16 @@ impl Hosts {
     }
 
     fn start(&self, host: u16, program: &Path) -> Node {
+        self.spawn(host, program).ready()
+    }
+
+    fn spawn(&self, host: u16, program: &Path) -> Starting {
         let directory = self.scratch.path().join(host.to_string());
         std::fs::create_dir_all(&directory).unwrap();
         let file = format!("n{host}.toml");
         let mut command = command_of(program, &directory, &file, &self.config(host, &directory));
         command.env("STATE_DIRECTORY", &directory);
-        ready(&directory, &file, command.spawn().unwrap())
+        Starting::new(&directory, &file, command)
     }
 }
 
@@ -152,6 +156,31 @@ impl Cluster {
         self.traffic.node_up(&node);
         self.nodes[at] = (node, program.to_owned());
         code
+    }
+
+    /// Kills all nodes, and starts these programs. A cluster in memory loses its flows.
+    pub(crate) fn restart_all(self, programs: [&Path; NODES as usize]) -> Self {
+        let Self { hosts, nodes, traffic } = self;
+        traffic.end();
+        drop(nodes);
+        let starting = Vec::from_iter((1..).zip(programs).map(|(at, it)| hosts.spawn(at, it)));
+        let nodes = starting.into_iter().map(Starting::ready).zip(programs.map(Path::to_owned));
+        let nodes = Vec::from_iter(nodes);
+        let traffic = Traffic::start();
+        nodes.iter().for_each(|(node, _)| traffic.node_up(node));
+        Self { hosts, nodes, traffic }
+    }
+
+    pub(crate) fn founder(&self) -> &Node {
+        &self.nodes[0].0
+    }
+
+    /// Adds lines to the settings.
+    pub(crate) fn add_settings(&self, lines: &str) {
+        let file = self.hosts.scratch.path().join("settings.toml");
+        let shown = self.founder().printed("config show");
+        std::fs::write(&file, format!("{shown}\n{lines}\n")).unwrap();
+        self.founder().printed(&format!("config apply {}", file.display()));
     }
 
     /// Checks that no flow has lost its external endpoint.

@@ -86,6 +86,27 @@ fn confirm(cluster: &Cluster, level: u32) {
     cluster.remove_addresses().unwrap();
 }
 
+#[test]
+#[ignore = "long: .ci/long upgrades"]
+fn a_restart_of_all_nodes_confirms_no_upgrade_from_dd67f521_and_keeps_the_settings() {
+    let Some(released) = release::program("dd67f521") else { return };
+    let old = released.as_path();
+    let new = Path::new(process::PROGRAM);
+    let mut cluster = Cluster::start(old, "memory");
+    cluster.check("the released program", FLOWS[0]);
+    cluster.upgrade(0);
+    for (number, programs) in [[new, old, old], [old; 3]].into_iter().enumerate() {
+        let set = format!("name = 'set{number}'");
+        cluster.add_settings(&format!("[[chain.set]]\n{set}\nelements = ['192.0.2.1']"));
+        cluster = cluster.restart_all(programs);
+        cluster.check("all nodes have restarted", FLOWS[0]);
+        assert_eq!(cluster.founder().json("upgrade status").1["level"], 2);
+        let shown = cluster.founder().command_of(new, "config show").output().unwrap();
+        assert!(String::from_utf8(shown.stdout).unwrap().contains(&set), "{set}");
+    }
+    cluster.end();
+}
+
 /// The short form needs no other build: this program replaces itself.
 #[test]
 fn a_cluster_keeps_all_flows_during_a_rolling_restart() {

@@ -9,6 +9,7 @@
 
 use super::alerts::Destination;
 use super::answers::Answers;
+use super::changes::cluster_level::founding_level;
 use super::changes::inherited_settings::Heir;
 use super::changes::reload::{Reload, Reloader};
 use super::changes::shared_files;
@@ -229,6 +230,7 @@ impl Node {
         let alerts = Destination::of(config, previous.earlier.file.directory());
         let config = &adopt_first_chain(config, &settings)?;
         let chain = first_chain(config, chain, &settings, shape.slots)?;
+        let level = founding_level(config, &chain, previous.has_older_joiner);
         let view = SystemView::new(Map::unformed());
         let Shapes { used, reserved: shape } = spare_tables::reserve(config, &previous, shape)?;
         let founding = Founding::new(config, &settings, used, &chain)?;
@@ -256,7 +258,7 @@ impl Node {
             return Ok(outcome);
         }
         let heir = Heir { last, lineage: identity.life.lineage, shape: used };
-        identity.form_after(config, &half, heir.found(half.state(), config, offer)).await?;
+        identity.form_after(config, &half, level, heir.found(half.state(), config, offer)).await?;
         first_records(identity.life.node, &half.store, &half.state().cluster.view).await;
         let (stages, chain) = load_first_stages(half.state(), chain, config).await?;
         let (identity, seed, tenants) = (&identity, nonce, LiveRoster::prepare(half.state()).await);

@@ -27,6 +27,7 @@ use crate::config::node::{NodeConfig, Start};
 use crate::pipe::SteeredChain;
 use nearstate_placement::planning::service::{self, ServiceConfig};
 use nearstate_placement::system::SystemCommand;
+use nearstate_placement::system::settings::LEVEL;
 use nearstate_placement::{Map, Member};
 use nearstate_store::consensus::{Role, Timing};
 use nearstate_store::disk::Durability;
@@ -120,16 +121,16 @@ impl StoreHalf {
     /// # Errors
     /// If a group cannot be made, or the system shard refuses.
     pub async fn form(&self, shards: u16, shape: &SystemCommand) -> Result<(), NodeError> {
-        self.begin_cluster(shards).await?;
+        self.begin_cluster(shards, LEVEL).await?;
         form::write_first_map(&self.store, shape).await
     }
 
     /// Creates the groups and the first settings. No node can join before the first map follows.
-    async fn begin_cluster(&self, shards: u16) -> Result<(), NodeError> {
+    async fn begin_cluster(&self, shards: u16, level: u32) -> Result<(), NodeError> {
         // A founder that was killed while it formed the cluster has no other node to ask.
         (0..=shards).for_each(|shard| self.store.end_probation(ShardId(shard)));
         form::begin_groups(&self.store, self.me(), shards).await?;
-        if let Err(error) = cluster_level::raise_level(self.state()).await {
+        if let Err(error) = cluster_level::raise_level(self.state(), level).await {
             tracing::warn!(
                 "the cluster has no settings until `nearstate upgrade confirm` succeeds: {error}"
             );
@@ -259,14 +260,15 @@ impl Identity {
         config: &NodeConfig,
         half: &StoreHalf,
     ) -> Result<(), NodeError> {
-        self.form_after(config, half, async {}).await
+        self.form_after(config, half, LEVEL, async {}).await
     }
 
-    /// Does the same, and runs `prepare` before other nodes can join.
+    /// Does the same at this level, and runs `prepare` before other nodes can join.
     pub(super) async fn form_after(
         &mut self,
         config: &NodeConfig,
         half: &StoreHalf,
+        level: u32,
         prepare: impl Future<Output = ()>,
     ) -> Result<(), NodeError> {
         let Start::Form { slots, shards, replicas, .. } = config.start else { return Ok(()) };
@@ -277,7 +279,7 @@ impl Identity {
         let lineage = self.life.lineage;
         self.mark_as_founder(config)?;
         let shape = SystemCommand::Form { members, slots, shards, replicas, lineage };
-        half.begin_cluster(shards).await?;
+        half.begin_cluster(shards, level).await?;
         prepare.await;
         form::write_first_map(&half.store, &shape).await?;
         self.life.forming = false;

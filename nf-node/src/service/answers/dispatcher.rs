@@ -224,7 +224,7 @@ async fn answer_question(
         }
         Question::Levels {} => cluster_level::levels(state).await,
         Question::RaiseLevel {} => {
-            cluster_level::raise_level(state).await?;
+            cluster_level::raise_level(state, state.profile.level).await?;
             cluster_level::levels(state).await
         }
         Question::Reload {} => Answer::Reload(reloads.ask().await?),

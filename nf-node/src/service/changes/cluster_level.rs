@@ -4,6 +4,10 @@
 //! **Invariant:** The level never rises above what a member knows that may return. Test:
 //! `the_level_rises_only_with_the_map_that_was_checked`.
 
+use super::new_functions::needs_level_3;
+use crate::chain::Chain;
+use crate::config::node::NodeConfig;
+use crate::service::join::last_settings::succession::SUCCESSION_LEVEL;
 use crate::service::messages::refusal::Refusal;
 use crate::service::state::node_state::{NodeState, RELEASE};
 use core::time::Duration;
@@ -81,13 +85,21 @@ async fn ask_level(state: &NodeState, member: &Member) -> MemberLevel {
     }
 }
 
-/// Raises the cluster's level to the highest one that all members know, and gives the cluster
-/// its first settings. The founder does so before it writes the first map, so that no node
-/// joins in between.
+/// Returns the level of a new cluster: that of release 0.3.0 if an older node waits to join it.
+///
+/// So a restart of all nodes confirms no upgrade. A lower level would not take saved settings.
+pub(crate) fn founding_level(config: &NodeConfig, chain: &Chain, has_older_joiner: bool) -> u32 {
+    let suits_older = config.restore.is_none() && needs_level_3(&config.chain, chain).is_none();
+    if has_older_joiner && suits_older { SUCCESSION_LEVEL } else { LEVEL }
+}
+
+/// Raises the cluster's level to the highest one that all members know, up to `highest`, and gives
+/// the cluster its first settings. The founder does so before it writes the first map, so that no
+/// node joins in between.
 ///
 /// # Errors
 /// Names the member that prevents it, or the reason why the system shard did not answer.
-pub(crate) async fn raise_level(state: &NodeState) -> Result<(), Refusal> {
+pub(crate) async fn raise_level(state: &NodeState, highest: u32) -> Result<(), Refusal> {
     for _ in 0..RAISES_MAX {
         let map = state.cluster.view.map();
         let members = ask_levels(state, &map).await;
@@ -101,7 +113,7 @@ pub(crate) async fn raise_level(state: &NodeState) -> Result<(), Refusal> {
             )));
         }
         let level = members.iter().filter_map(|member| member.level).min();
-        let level = level.unwrap_or(state.profile.level);
+        let level = level.unwrap_or(state.profile.level).min(highest);
         let known = state.cluster.view.settings().level;
         if level <= known {
             let lowest = members.iter().find(|member| member.level == Some(level));

@@ -5,6 +5,7 @@
 //! [`crate::service::join::last_settings::succession`] decides.
 
 use super::address_keeper::order_pools;
+use super::cluster_level::raise_level;
 use super::new_document;
 use crate::commented_document::with_adoption;
 use crate::config::address_plan::AddressPlan;
@@ -36,6 +37,14 @@ pub(crate) struct Heir {
     pub(crate) shape: ClusterShape,
 }
 
+/// Why a cluster does not take saved settings.
+enum Unused {
+    /// An operator has decided otherwise.
+    Ignored(String),
+    /// The cluster cannot have them.
+    Refused(String),
+}
+
 impl Heir {
     /// Settles the offer of a founder, which has not written the first map yet. Then gives all
     /// shards the pools of the settings, also after a restore.
@@ -50,7 +59,7 @@ impl Heir {
             }
             if let Some(offer) = &offer {
                 offer.files.iter().for_each(|content| cluster.shelf.put(content.clone()));
-                self.settle(cluster, offer).await;
+                self.settle_as_founder(state, offer).await;
             }
             // Otherwise the first flows could get an address that the settings no longer have. And
             // shards that a backup has copied at different times could give out the same ports.
@@ -68,20 +77,42 @@ impl Heir {
     pub(crate) async fn offer_own(&self, cluster: &Cluster) {
         let settings = cluster.view.settings();
         if let Some(saved) = self.last.at_start().filter(|_| settings.first().is_some()) {
-            self.settle(cluster, &Offer::of_member(saved.clone(), &settings)).await;
+            let offer = Offer::of_member(saved.clone(), &settings);
+            if let Err(Unused::Refused(reason) | Unused::Ignored(reason)) =
+                self.settle(cluster, &offer).await
+            {
+                self.warn(&offer, &reason).await;
+            }
         }
         core::future::pending().await
     }
 
-    /// Lets the cluster take saved settings, or logs why it does not.
-    async fn settle(&self, cluster: &Cluster, offer: &Offer) {
+    /// The saved settings matter more than the older nodes for which the level was kept low.
+    async fn settle_as_founder(&self, state: &NodeState, offer: &Offer) {
+        let cluster = &state.cluster;
+        let highest = state.profile.level;
+        let mut settled = self.settle(cluster, offer).await;
+        if matches!(settled, Err(Unused::Refused(_)))
+            && cluster.view.settings().level < highest
+            && raise_level(state, highest).await.is_ok()
+        {
+            settled = self.settle(cluster, offer).await;
+        }
+        if let Err(Unused::Refused(reason) | Unused::Ignored(reason)) = settled {
+            self.warn(offer, &reason).await;
+        }
+    }
+
+    /// Lets the cluster take saved settings.
+    async fn settle(&self, cluster: &Cluster, offer: &Offer) -> Result<(), Unused> {
         let stamp = offer.saved.stamp;
-        let reason = loop {
+        let ignored = |reason: &str| Err(Unused::Ignored(reason.to_owned()));
+        loop {
             let settings = cluster.view.settings();
             let outcome = offer.outcome(&settings, self.lineage);
             let added = match outcome {
-                Outcome::Known => return,
-                Outcome::Superseded => break "an operator has chosen others for it".to_owned(),
+                Outcome::Known => return Ok(()),
+                Outcome::Superseded => return ignored("an operator has chosen others for it"),
                 Outcome::Take => self.take(cluster, offer, &settings).await,
                 Outcome::KeepEdited => record(cluster, Origin::EditedSince(stamp), &settings).await,
             };
@@ -95,16 +126,15 @@ impl Heir {
                         version,
                         "the cluster takes the saved settings of an earlier one"
                     );
-                    return;
+                    return Ok(());
                 }
-                Ok(()) => break "the `[chain]` of its founder was edited since".to_owned(),
+                Ok(()) => return ignored("the `[chain]` of its founder was edited since"),
                 // Another node or an operator may have been faster.
                 Err(refusal)
                     if refusal.may_pass() || cluster.view.settings().mark() > settings.mark() => {}
-                Err(refusal) => break refusal.to_string(),
+                Err(refusal) => return Err(Unused::Refused(refusal.to_string())),
             }
-        };
-        self.warn(offer, &reason).await;
+        }
     }
 
     /// Adds the saved document as the version after `settings`.

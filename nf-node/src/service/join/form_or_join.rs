@@ -8,6 +8,7 @@
 use crate::config::host_names::HostName;
 use nearstate_placement::limits::REPLACED_MAX;
 use nearstate_placement::messages::questions::{Neighbour, Presence};
+use nearstate_placement::system::settings::LEVEL;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -49,6 +50,11 @@ fn starting_nodes(findings: &Findings) -> impl Iterator<Item = &Presence> {
         Finding::Starting(presence) => Some(presence),
         _ => None,
     })
+}
+
+/// Whether a starting node is of an earlier release. Releases up to 0.3.0 tell no level until then.
+pub(crate) fn has_older_joiner(findings: &Findings) -> bool {
+    starting_nodes(findings).any(|presence| presence.level < LEVEL)
 }
 
 /// Returns the members that starting nodes remember.

@@ -227,7 +227,7 @@ async fn decide_to_form_or_join(
             tracing::info!("the cluster is alive: this node joins it and does not form another");
             previous.seeds = seeds;
         }
-        Decision::Forms(replaces) => {
+        Decision::Forms { replaces, has_older_joiner } => {
             if let Some((_, mark)) = &earlier.mark {
                 if keeps_memory {
                     // Its logs may still be repaired, or may be on a disk that is missing.
@@ -239,6 +239,7 @@ async fn decide_to_form_or_join(
                 );
             }
             previous.replaces = Some(replaces);
+            previous.has_older_joiner = has_older_joiner;
         }
     }
     Ok(true)

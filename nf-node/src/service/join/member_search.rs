@@ -8,7 +8,7 @@
 use super::before_join::BeforeJoinServer;
 use super::form_or_join::{
     Finding, Findings, FormerCluster, Founder, Step, Successor, UnusedAddresses, Wait,
-    reported_members,
+    has_older_joiner, reported_members,
 };
 use super::seed_addresses::SeedAddresses;
 use crate::service::state::error::NodeError;
@@ -42,7 +42,7 @@ pub(crate) enum Decision {
     /// It joins the cluster with members at these addresses.
     Joins(Vec<SocketAddr>),
     /// It forms a cluster that replaces these.
-    Forms(Vec<u64>),
+    Forms { replaces: Vec<u64>, has_older_joiner: bool },
     /// An operator has changed what it knows of its earlier cluster. It must read that again.
     Outdated,
 }
@@ -97,7 +97,10 @@ pub(crate) async fn search(
         founder.ignore_vacated(&mut findings);
         match founder.decide(claims, &findings) {
             Step::Join => return Ok(Decision::Joins(members_first(&findings))),
-            Step::Form(replaces) => return Ok(Decision::Forms(replaces)),
+            Step::Form(replaces) => {
+                let has_older_joiner = has_older_joiner(&findings);
+                return Ok(Decision::Forms { replaces, has_older_joiner });
+            }
             Step::Claim => {
                 claims = true;
                 server.claim(true);

@@ -14,7 +14,7 @@ use crate::service::state::error::NodeError;
 use nearstate_placement::Map;
 use nearstate_placement::messages::api::{Request, Response};
 use nearstate_placement::messages::questions::Presence;
-use nearstate_placement::system::settings::Settings;
+use nearstate_placement::system::settings::{LEVEL, Settings};
 use nearstate_store::NodeId;
 use nearstate_store::mutant::{self, Mutant};
 use nearstate_store::server::client::{Client, ConnectError, Wanted};
@@ -40,6 +40,8 @@ pub struct PreviousLife {
     pub(crate) earlier: EarlierCluster,
     /// The clusters that are replaced, if the node forms one.
     pub(crate) replaces: Option<Vec<u64>>,
+    /// Whether a node of an earlier release waits to join the cluster that this node forms.
+    pub(crate) has_older_joiner: bool,
     /// The settings of the cluster that the node is in or joins, if it has some.
     pub settings: Settings,
 }
@@ -83,6 +85,7 @@ impl PreviousLife {
             lineage: mark.map_or(last.lineage, |(lineage, _)| *lineage),
             replaces: last.replaces,
             members: last.members,
+            level: LEVEL,
             ..Presence::default()
         }
     }
@@ -102,6 +105,7 @@ pub async fn check_previous_life(
         seeds: Vec::new(),
         earlier: EarlierCluster::of(config)?,
         replaces: None,
+        has_older_joiner: false,
         settings: Settings::default(),
     };
     if config.durability == Durability::Memory {

@@ -13,7 +13,7 @@ use nearstate_placement::system::settings::Settings;
 use nearstate_placement::system::version_note::{Origin, SavedStamp, VersionNote};
 
 /// The level from which a cluster takes saved settings. Older clusters keep their first `[chain]`.
-const SUCCESSION_LEVEL: u32 = 2;
+pub(crate) const SUCCESSION_LEVEL: u32 = 2;
 
 /// The `[chain]` in a founder's configuration.
 #[derive(Clone, Copy)]
