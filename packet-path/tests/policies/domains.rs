@@ -7,7 +7,8 @@ use nearstate_inspect::samples::*;
 use nearstate_packet_path::Event;
 use nearstate_packet_path::config::cluster_document::ClusterDocument;
 use nearstate_packet_path::extension::{Fate, TestCluster};
-use nearstate_packet_path::packet::headers::tcp::flags::{ACK, SYN};
+use nearstate_packet_path::packet::headers::tcp::flags::{ACK, FIN, RST, SYN};
+use nearstate_packet_path::packet::{PacketBuilder, parse};
 use nearstate_placement::Side;
 
 const ALLOW_LIST: &str = "'allow out tcp,udp domain @web name web', 'deny out any name rest'";
@@ -298,6 +299,50 @@ fn no_flow_reaches_a_denied_domain_after_the_last_rule_with_a_domain_is_removed(
             }
         }
     }
+}
+
+#[test]
+fn a_denied_request_stays_denied_after_the_last_rule_with_a_domain_whatever_both_ends_send() {
+    let limit = "firewall.limit = [{ name = 'a', match = 'out tcp', per = 'source', rate = 9 }]";
+    let talks = [Talk::tcp(80, &[&get(BAD, 0), RESPONSE]), Talk::tls(&[BAD], 0)];
+    for keys in ["", "ips.log = ['quic']", "firewall.tcp_window = {}", limit] {
+        for (talk, seed) in talks.iter().flat_map(|it| [it; 20]).zip(0..) {
+            let mut gateway = gateway(ALLOW_LIST, keys);
+            assert_eq!(gateway.progress(talk), 2);
+            let port = gateway.port;
+            let mut dice = Dice(seed);
+            let request = talk.packet(0, port).flags(ACK).seq(1000).ack(5000);
+            let request = request.payload(&talk.turns[0][0]).build();
+            let removed_at = dice.below(6);
+            for step in 0..12 {
+                if step == removed_at {
+                    let settings = format!("[chain]\n{}", chain("'deny out any'", keys));
+                    gateway.cluster.apply(&settings).unwrap();
+                }
+                let from = dice.below(2);
+                let [seq, ack] = [[1000, 5000], [5000, 1000]][from];
+                let flags = [ACK, FIN | ACK, RST, RST | ACK][dice.below(4)];
+                let other = talk.packet(from, port).flags(flags).seq(seq).ack(ack).build();
+                gateway.send([Side::Inside, Side::Outside][from], &other);
+                let fate = gateway.send(Side::Inside, &request);
+                assert!(!matches!(fate, Fate::Left(..)), "{keys}: seed {seed}, step {step}");
+            }
+        }
+    }
+}
+
+/// Nodes find the ends of a connection by such an error, before they reset it.
+#[test]
+fn an_icmp_error_passes_for_a_connection_that_has_lost_the_last_rule_with_a_domain() {
+    let mut gateway = gateway(ALLOW_LIST, "");
+    let talk = Talk::tcp(80, &[&get(GOOD, 0), RESPONSE]);
+    assert!(gateway.passes(&talk));
+    gateway.cluster.apply(&format!("[chain]\n{}", chain("'deny out any'", ""))).unwrap();
+    let sent = talk.packet(0, gateway.port).flags(ACK).build();
+    let server = parse(&sent).unwrap().tuple.destination;
+    let error = PacketBuilder::icmp_error(server, (3, 3), &sent).build();
+    assert!(matches!(gateway.send(Side::Outside, &error), Fate::Left(..)));
+    assert!(!matches!(gateway.send(Side::Inside, &sent), Fate::Left(..)));
 }
 
 #[test]

@@ -188,7 +188,7 @@ pub(crate) fn aborted(value: &Value) -> Option<Value> {
     let before = state_ignoring(value, |_| false).filter(|state| state.is_open())?;
     let flow = Flow { state: FlowState::Tcp(TcpState::Reset), ..Flow::decode(value)? };
     let mut reset = Reset { before, is_stray: false }.put_into(flow.encode());
-    reset.0[0] |= value.0[0] & PROVISIONAL;
+    reset.0[0] |= if awaits_domain(value) { PROVISIONAL } else { 0 };
     Some(with_windows(reset, windows(value)))
 }
 

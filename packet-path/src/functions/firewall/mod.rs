@@ -26,11 +26,11 @@ mod entry;
 pub(crate) mod guards;
 mod hairpins;
 mod icmp_answers;
+mod provisional;
 pub(crate) mod rule_outcomes;
 pub mod tcp_state;
 #[cfg(test)]
 mod tests;
-mod unread;
 
 pub(crate) use entry::{
     DOMAIN_RELEASED, RELEASED, WindowWords, aborted, describe, is_half_open, rewrite, set_phase,
@@ -403,10 +403,9 @@ impl NetworkFunction for Firewall {
         packet.keeps_source = flow.by_own_address && packet.side == Side::Inside;
         packet.is_of_newer_settings = flow.rule_epoch > self.rule_epoch;
         if awaits_domain(&entry.value)
-            && !self.has_domains
-            && let Some(verdict) = self.decide_unread(packet, flow, entry, changes, decisions)
+            && !matches!(packet.parsed.transport, Transport::IcmpError { .. })
         {
-            return verdict;
+            return self.process_provisional(packet, flow, entry, changes, decisions);
         }
         match packet.parsed.transport {
             // A request in the other direction is no answer, so the rules decide. Its replies find
