@@ -144,16 +144,18 @@ fn a_node_that_starts_behind_a_blocked_port_is_reported_and_gets_no_traffic() {
     fabric.until_said("status", "Several nodes are active on inside", 1);
     fabric.until_said("status --json", "\"ports_blocked\": 1", 0);
     assert!(is_active_outside(&fabric, "n1") && !is_active_outside(&fabric, "n4"));
+    let ready = |node, option: &str| {
+        fabric.rig.attempt(node, &format!("{PROGRAM} ready --metrics {METRICS} {option}")).1
+    };
+    assert!(ready("n1", "--to-stop").contains("lacks a link, such as `inside`"));
 
     fabric.plug(CLIENT, "eth0", "inside");
     fabric.sh(CLIENT, AS_CLIENT);
     fabric.until_reached("192.0.2.1");
     fabric.until_said("status", "passes no frames", 1);
-    let to_stop = |node| {
-        fabric.rig.attempt(node, &format!("{PROGRAM} ready --to-stop --metrics {METRICS}")).1
-    };
-    assert!(to_stop("n1").contains("`inside` works at no other node"));
-    assert!(!to_stop("n4").contains("works at no other node"));
+    assert!(ready("n1", "--to-stop").contains("lacks a link, such as `inside`"));
+    assert!(!ready("n4", "--to-stop").contains("lacks a link"));
+    assert!(ready("n4", "").contains("passes no frames"));
 
     fabric.sh(NODES, "ip link set n4-eth1 master inside");
     fabric.until_said("status", "passes no frames", 0);

@@ -31,11 +31,13 @@ impl Sources<'_> {
         let map = cluster.view.map();
         let mut pipes = state.pipes.get().into_iter().flat_map(|pipes| &pipes.counters);
         let has_link_down = pipes.any(|pipe| pipe.snapshot().event(Event::InterfacesDown) > 0);
+        let is_blocked = state.routing().is_some_and(|it| it.layout().board.election.is_yielding());
         let is_cut_off = is_isolated(&map, me, boot_now(), &store.peer_contacts());
         let gives_way = presence(state, other_cluster).gives_way();
         let mut obstacles = self.obstacles_to_life();
         for (applies, words) in [
             (has_link_down, "an interface has no link"),
+            (is_blocked, "an interface has its link, but passes no frames"),
             (is_cut_off, "the node hears no majority of the members"),
             (gives_way, "another cluster of this name serves"),
             (*state.lacks_chain.borrow(), "the node cannot use the settings"),

@@ -17,15 +17,26 @@ pub(super) async fn obstacles(state: &NodeState) -> Vec<String> {
     [links, routes].concat()
 }
 
-/// Names the attachments that this node has, and that all other members lack.
 async fn last_links(state: &NodeState) -> Vec<String> {
     let Some(routing) = state.routing() else { return Vec::new() };
-    let others = ask_members(state).await.into_values().map(|it| it.lacking);
-    let lacking = others.reduce(|common, it| &common & &it).unwrap_or_default();
+    let others = Vec::from_iter(ask_members(state).await.into_values().map(|it| it.lacking));
     let layout = routing.layout();
-    let own = layout.lacking(&state.served().default.chain.topology());
-    let words = |name| format!("`{name}` works at no other node: see `nearstate status`");
-    lacking.difference(&own).filter(|name| layout.named(name).is_some()).map(words).collect()
+    let mut own = layout.lacking(&state.served().default.chain.topology());
+    // Without hosts, a working port is as silent as the blocked ones of the other nodes.
+    if !layout.board.election.is_yielding() {
+        layout.blocked().for_each(|name| _ = own.remove(name));
+    }
+    let has = |name: &str| layout.named(name).is_some() && !own.contains(name);
+    let words =
+        |name| format!("each other node lacks a link, such as `{name}`: see `nearstate status`");
+    needed_links(has, &others).into_iter().map(words).collect()
+}
+
+/// Returns what the other members lack of this node's attachments, unless one of them lacks none.
+fn needed_links(has: impl Fn(&str) -> bool, lacking: &[BTreeSet<String>]) -> BTreeSet<&str> {
+    let lacks_one = |other: &BTreeSet<String>| other.iter().any(|name| has(name));
+    let is_needed = lacking.iter().all(lacks_one);
+    lacking.iter().flatten().map(String::as_str).filter(|name| is_needed && has(name)).collect()
 }
 
 /// Names the attachments where other members have BGP peers too, but only this node announces.
@@ -53,4 +64,25 @@ async fn last_routes(state: &NodeState) -> Vec<String> {
 fn announcing(bgp: &BgpState) -> BTreeSet<&str> {
     let served = bgp.peers.iter().filter(|it| it.is_established() && it.announced > 0);
     served.filter(|_| bgp.obstacle.is_none()).map(|it| it.attachment.as_str()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_needed_unless_one_other_has_all_of_its_attachments() {
+        let names = |letters: &str| letters.chars().map(String::from).collect();
+        for (own, others, needed) in [
+            ("ab", &["a", "a"][..], "a"),
+            ("ab", &["a", "b"], "ab"),
+            ("ab", &["a", ""], ""),
+            ("b", &["a", "b"], ""),
+            ("ab", &[], ""),
+        ] {
+            let lacking = Vec::from_iter(others.iter().copied().map(names));
+            let found = String::from_iter(needed_links(|name| own.contains(name), &lacking));
+            assert_eq!(found, needed, "{own} beside {others:?}");
+        }
+    }
 }
