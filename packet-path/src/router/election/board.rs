@@ -43,7 +43,7 @@ pub struct Hearing {
     pub is_unheard: bool,
     /// Whether the node has ever heard another one here.
     pub has_met: bool,
-    /// Whether the node hears neither the other nodes that it expects here, nor a host.
+    /// Whether the node hears neither a host nor the nodes that it expects, or they do not hear it.
     pub is_blocked: bool,
 }
 

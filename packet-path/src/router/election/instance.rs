@@ -19,6 +19,10 @@ const PATIENT_POLLS: u64 = 5;
 const YIELDING_MS: u64 = 500;
 /// Hellos without a frame of any node or host, after which the port counts as blocked.
 const UNHEARD_HELLOS: u8 = 2;
+/// Polls without an answer between two hellos, from which the later one counts as ignoring them.
+const UNANSWERED_POLLS: u8 = 3;
+/// Such hellos in a row, after which the port counts as sending no frames.
+const IGNORING_HELLOS: u8 = 3;
 pub(super) const NEVER: Time = Time(u64::MAX);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +96,9 @@ pub(super) struct Instance {
     expects_nodes: bool,
     /// Whether a node or a host has spoken since the link came up.
     has_heard: bool,
+    /// The own polls since the last hello, and the hellos in a row that have ignored such polls.
+    unanswered_polls: u8,
+    ignoring_hellos: u8,
     /// Whether a hello has come since the last silence. A slow candidate is no lost active node.
     has_heard_active: bool,
     damping: Damping,
@@ -113,6 +120,8 @@ impl Default for Instance {
             has_met: false,
             expects_nodes: false,
             has_heard: false,
+            unanswered_polls: 0,
+            ignoring_hellos: 0,
             has_heard_active: false,
             damping: Damping::default(),
         }
@@ -141,7 +150,8 @@ impl Instance {
                 && !self.facts.is_alone
                 && (is_silent || !self.has_heard),
             has_met: self.facts.has_polls && self.has_met,
-            is_blocked: self.is_left_alone() && is_silent,
+            is_blocked: self.is_left_alone() && is_silent
+                || self.ignoring_hellos >= IGNORING_HELLOS,
         }
     }
 
@@ -253,11 +263,15 @@ impl Instance {
         if sender.node != own.node {
             (self.unheard_hellos, self.has_heard) = (0, true);
             self.has_met = !self.facts.is_alone;
+            if kind == Kind::Hello {
+                self.check_own_polls(sender);
+            }
         }
         match (self.state, kind) {
             _ if sender.node == own.node || self.facts.is_alone => {}
             (State::Active { .. }, Kind::Poll) => {
                 (self.is_followed, self.polled_at, self.term) = (true, now, self.term.max(1));
+                self.ignoring_hellos = 0;
                 self.due_at = self.due_at.min(self.next_look(now));
                 return true;
             }
@@ -274,6 +288,13 @@ impl Instance {
             (_, Kind::Hello) => self.on_active(now, sender),
         }
         false
+    }
+
+    /// An active node that gets the polls of others, but not these, shows that the port sends none.
+    fn check_own_polls(&mut self, active: Rank) {
+        let is_ignored = core::mem::take(&mut self.unanswered_polls) >= UNANSWERED_POLLS;
+        let more = self.ignoring_hellos.saturating_add(active.is_followed.into());
+        self.ignoring_hellos = if is_ignored { more } else { 0 };
     }
 
     fn on_active(&mut self, now: Time, active: Rank) {
@@ -300,6 +321,8 @@ impl Instance {
             State::Backup { misses } => {
                 (self.state, self.due_at) =
                     (State::Backup { misses: misses + 1 }, self.next_look(now));
+                self.unanswered_polls =
+                    self.unanswered_polls.saturating_add(self.facts.has_polls.into());
                 return self.facts.has_polls.then_some(Kind::Poll);
             }
             State::Candidate { claims: CLAIMS, .. } => {

@@ -21,6 +21,8 @@ enum Fault {
     LinkDown,
     /// The port passes nothing, and keeps its carrier.
     Partition,
+    /// The port receives frames, but sends none.
+    OneWay,
     Unfit,
 }
 
@@ -141,7 +143,7 @@ impl Switch {
                     && !matches!(self.nodes[at].fault, Some(Fault::Kill | Fault::Pause))
                 {
                     let frames = self.nodes[at].round(self.now);
-                    if self.nodes[at].is_plugged() {
+                    if self.nodes[at].is_plugged() && self.nodes[at].fault != Some(Fault::OneWay) {
                         frames.iter().for_each(|frame| self.pass(at, frame));
                     }
                 }
@@ -198,6 +200,8 @@ fn each_drawn_failure_moves_the_shared_address_at_most_once() {
                 "{case}"
             );
             assert_eq!(switch.active(), next, "{case}");
+            let is_blocked = |it: &Node| it.world.router.layout().blocked().next().is_some();
+            assert!(!switch.nodes.iter().any(is_blocked), "{case}");
         }
         assert!(
             switch
@@ -246,6 +250,29 @@ fn a_node_that_starts_behind_a_blocked_port_notices_it_once_it_expects_other_nod
         switch.run_ms(1100 * u64::from(fault.is_some()));
         let is_blocked = fault.is_some();
         assert_eq!(hearing(&switch), Hearing { is_unheard: is_blocked, is_blocked, ..unheard });
+    }
+}
+
+#[test]
+fn a_node_notices_that_its_port_receives_frames_but_sends_none() {
+    for victim in 0..3 {
+        let nodes = (0..3).map(Node::new).collect();
+        let mut switch = Switch { nodes, floods: true, ..Switch::default() };
+        let blocked = |it: &Switch| {
+            Vec::from_iter(it.nodes.iter().map(|it| it.world.router.layout().blocked().count()))
+        };
+        let only_victim = Vec::from_iter((0..3).map(|at| usize::from(at == victim)));
+        switch.run_ms(2000);
+        switch.nodes[victim].fault = Some(Fault::OneWay);
+        switch.run_ms(5000);
+        switch.nodes[victim].world.router.layout().board.election.set_yielding(true);
+        for _ in 0..100 {
+            switch.run_ms(200);
+            assert_eq!(blocked(&switch), only_victim);
+        }
+        switch.nodes[victim].fault = None;
+        switch.run_ms(2000);
+        assert_eq!(blocked(&switch), [0; 3]);
     }
 }
 
