@@ -90,6 +90,7 @@ fn check_functions(config: &ChainConfig) -> Result<(), ChainConfigError> {
 pub(super) fn firewall(section: Option<&FirewallConfig>, rules: RuleSet) -> Firewall {
     let Some(section) = section else { return Firewall::new(rules, 0) };
     Firewall::new(rules, section.rule_epoch)
+        .with_learning(section.learn_domains)
         .with_adoption(section.adopts_open_flows == Some(true))
         .with_window_checks(section.tcp_window.is_some())
 }

@@ -331,6 +331,36 @@ fn a_denied_request_stays_denied_after_the_last_rule_with_a_domain_whatever_both
     }
 }
 
+#[test]
+fn a_flow_from_the_time_of_learning_stays_denied_after_the_last_rule_with_a_domain() {
+    let frames = Talk::tcp(80, &[&get(BAD, 0)]).frames(9);
+    let (request, handshake) = frames.split_last().unwrap();
+    let learning = chain("'allow out any'", "firewall.learn_domains = true");
+    let mut gateway = Gateway::new(&learning);
+    for sent in handshake.iter().chain(handshake.last()) {
+        gateway.cluster.apply(&format!("[chain]\n{learning}")).unwrap();
+        assert!(matches!(gateway.send(sent.side, &sent.frame), Fate::Left(..)));
+    }
+    for rules in [ALLOW_LIST, ALLOW_LIST, "'deny out any'"] {
+        gateway.cluster.apply(&format!("[chain]\n{}", chain(rules, ""))).unwrap();
+        assert!(!matches!(gateway.send(request.side, &request.frame), Fate::Left(..)), "{rules}");
+    }
+}
+
+#[test]
+fn the_denial_of_a_connection_spares_the_next_one_on_its_ports_if_that_opens_unread() {
+    let mut gateway = gateway(ALLOW_LIST, "");
+    let denied = Talk::tcp(80, &[&get(BAD, 0), RESPONSE]);
+    assert!(!gateway.passes(&denied));
+    let frames = Talk::tcp(80, &[&get(GOOD, 0), RESPONSE].repeat(2)).frames(gateway.port);
+    for (at, sent) in frames.iter().enumerate() {
+        let rules = if at < 4 { "'allow out any'" } else { ALLOW_LIST };
+        gateway.cluster.apply(&format!("[chain]\n{}", chain(rules, ""))).unwrap();
+        let fate = gateway.send(sent.side, &sent.frame);
+        assert!(matches!(fate, Fate::Left(..)), "{at}: {fate:?}");
+    }
+}
+
 /// Nodes find the ends of a connection by such an error, before they reset it.
 #[test]
 fn an_icmp_error_passes_for_a_connection_that_has_lost_the_last_rule_with_a_domain() {

@@ -12,7 +12,7 @@
 //! before     after a reset: the state before it; release 0.2.0 writes 0
 //! stray      after a reset: 1 if all resets so far had wrong sequence numbers
 //! mark       1 if the flow needs no more reassembly or inspection; 3 if a rule has passed it;
-//!            4 and 12 say the same for its domain; 16 if it has opened only to show that
+//!            4 and 12 say the same for its domain; 16 if nodes read it for that
 //! windows    zero, unless the window checks follow the connection; or its tag in 8 bytes, and
 //!            after a mark its first two sequence numbers in the next 8
 //! ```
@@ -31,7 +31,7 @@ const OPEN: u8 = 16;
 pub(crate) const RELEASED: u64 = 1 << 48;
 /// The same for the reassembler that reads domains.
 pub(crate) const DOMAIN_RELEASED: u64 = RELEASED << 2;
-/// The bit of a flow that has opened only to show its domain.
+/// The bit of a flow that has opened to show its domain, for a rule or for `learn_domains`.
 pub(super) const PROVISIONAL: u64 = RELEASED << 4;
 
 /// Whether a flow may still ask for a domain that the rules have to judge.

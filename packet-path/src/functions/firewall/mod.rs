@@ -73,8 +73,8 @@ pub struct Firewall {
     adopts: bool,
     /// Whether window checks keep the windows in the entries up to date.
     has_window_checks: bool,
-    /// Whether a rule has `domain`, so that the chain reads domains.
-    has_domains: bool,
+    /// Whether the chain reads domains, for a rule or to learn them.
+    reads_domains: bool,
     /// `None` unless the rules judge hairpins.
     forwards: Option<Arc<StaticMap>>,
 }
@@ -90,7 +90,7 @@ impl Firewall {
     #[must_use]
     pub fn new(rules: RuleSet, rule_epoch: u64) -> Self {
         Self {
-            has_domains: rules.all().iter().any(|rule| rule.domains.is_some()),
+            reads_domains: rules.all().iter().any(|rule| rule.domains.is_some()),
             rules,
             rule_epoch,
             timeouts: Timeouts::default(),
@@ -122,6 +122,11 @@ impl Firewall {
     /// Returns this firewall for a chain with or without window checks.
     pub(crate) fn with_window_checks(self, has_window_checks: bool) -> Self {
         Self { has_window_checks, ..self }
+    }
+
+    /// Returns this firewall for a chain that learns domains, or does not.
+    pub(crate) fn with_learning(self, learns_domains: bool) -> Self {
+        Self { reads_domains: self.reads_domains || learns_domains, ..self }
     }
 
     /// Lets the rules between zones judge the hairpins to these forwards.

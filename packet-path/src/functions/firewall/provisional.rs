@@ -1,6 +1,6 @@
-//! Decides on TCP and UDP flows that have opened for a rule with `domain`, and still await one.
+//! Decides on TCP and UDP flows that nodes read for their domain, and that still await one.
 //!
-//! Once the last such rule is gone, the chain reads no requests. Such a flow may then go on only if
+//! Without a rule with `domain`, the chain reads no requests. Such a flow may then go on only if
 //! all domains are allowed. So its entry keeps its mark through every change of state.
 
 use super::entry::{DOMAIN_RELEASED, PROVISIONAL, with_windows};
@@ -23,7 +23,7 @@ impl Firewall {
         changes: &mut Changes,
         decisions: &mut Decisions,
     ) -> Verdict {
-        if !self.has_domains
+        if !self.reads_domains
             && let Some(verdict) = self.decide_unread(packet, flow, entry, changes, decisions)
         {
             return verdict;

@@ -8,6 +8,7 @@ use crate::functions::reassembly::Ruling;
 use crate::nf::decisions::RuleNumber;
 use crate::nf::rules::{FullRule, Point};
 use crate::nf::state_key;
+use crate::packet::Transport;
 use nearstate_inspect::domains::{Claim, Domain};
 use nearstate_inspect::{Alert, Audience};
 use nearstate_placement::{FlowTuple, Side};
@@ -88,21 +89,17 @@ impl Domains {
             .is_some_and(|at| rules.all()[at].domains.is_some())
     }
 
-    /// Whether the rules deny a flow with any domain. An invitation may have opened it.
-    pub(super) fn denies(&self, Opening { side, tuple, .. }: &Opening) -> bool {
-        let rules = &self.stage.rules;
-        judge(rules, rules.first_match(*side, tuple), *side, tuple, || self.has_invitations)
-            .is_some()
-    }
-
     /// Marks the requested entry, because the rules may change while the flow awaits its domain.
     pub(super) fn mark_provisional(&self, call: &mut Call<'_>) -> Result<(), Halt> {
+        if !matches!(call.packet().parsed.transport, Transport::Tcp { .. } | Transport::Udp) {
+            return Ok(());
+        }
         let key = state_key::firewall(call.tenant(), &call.tuple());
         let requested = call.requested(&key).and_then(|it| Opening::decode(&key, it.value));
         let Some(new) = requested else { return Ok(()) };
         let old = Opening::of(call)?.filter(|old| old.rule_epoch == new.rule_epoch);
         let is_provisional = old.is_some_and(|old| old.is_provisional)
-            || new.rule_epoch == self.rule_epoch && self.awaits_domain(&new);
+            || new.rule_epoch == self.rule_epoch && self.wants_domain(&new);
         if let Some(write) = call.requested(&key).filter(|_| is_provisional) {
             write.value.0[0] |= PROVISIONAL;
         }

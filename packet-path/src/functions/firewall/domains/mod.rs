@@ -20,7 +20,7 @@ use crate::functions::reassembly::{
 use crate::nf::rules::Action;
 use crate::nf::rules::domains::DomainTest;
 use crate::packet::Transport;
-use crate::packet::headers::tcp::{self, flags::RST, flags::SYN};
+use crate::packet::headers::tcp::{self, flags::RST};
 use answers::{ADDRESSES_MAX, Answer, DomainId};
 use arrayvec::ArrayVec;
 use judgement::{Opening, count};
@@ -76,7 +76,6 @@ pub(super) fn add(
     }
     let reader = Domains {
         learns: section.learn_domains,
-        has_invitations: setup.chain().admits_flows_without_a_rule(),
         rule_epoch: section.rule_epoch,
         resolved: tests().filter(|it| it.needs_answer).cloned().collect(),
         infos: stage.rules.all().iter().map(|rule| info(rule.label(), rule.action)).collect(),
@@ -95,7 +94,6 @@ pub(super) fn add(
 struct Domains {
     stage: RuleOutcomes,
     learns: bool,
-    has_invitations: bool,
     rule_epoch: u64,
     /// The domains of rules with `resolved`.
     resolved: Vec<DomainTest>,
@@ -163,6 +161,12 @@ struct Memory {
 }
 
 impl Domains {
+    /// Whether these rules would read the domain of a flow that opens now.
+    fn wants_domain(&self, flow: &Opening) -> bool {
+        self.learns && flow.side == Side::Inside && flow.tuple.destination.port != DNS_PORT
+            || self.awaits_domain(flow)
+    }
+
     /// An outside host could otherwise have an inside server answer what it likes.
     fn reads_answers_of(&self, flow: &Opening) -> bool {
         !self.resolved.is_empty()
@@ -204,22 +208,15 @@ impl StreamReader for Domains {
 
     /// A flow that older rules have opened stays as it is: followed, or not.
     fn follows(&self, call: &mut Call<'_>, key: Key) -> Result<bool, Halt> {
-        let opens = match call.packet().parsed.transport {
-            Transport::Tcp { flags } => flags & SYN != 0,
-            Transport::Udp => false,
-            _ => return Ok(false),
-        };
+        if !matches!(call.packet().parsed.transport, Transport::Tcp { .. } | Transport::Udp) {
+            return Ok(false);
+        }
         let Some(flow) = Opening::of(call)? else { return Ok(false) };
-        let is_learned =
-            self.learns && flow.side == Side::Inside && flow.tuple.destination.port != DNS_PORT;
-        let is_wanted = is_learned || self.reads_answers_of(&flow) || self.awaits_domain(&flow);
-        // Older rules may have let its first packet pass for a domain, without an own entry. A flow
-        // that these rules allow anyway stays unread, or its bytes at older nodes would be missing.
-        let is_doubtful = flow.is_provisional
-            || opens && flow.rule_epoch < self.rule_epoch && (is_wanted || self.denies(&flow));
-        Ok(is_doubtful
-            || is_wanted && flow.rule_epoch >= self.rule_epoch
-            || flow.rule_epoch != self.rule_epoch && call.peek(call.slot(), &key)?.is_some())
+        // An own entry proves nothing about a domain: it may be that of an earlier connection.
+        Ok(flow.is_provisional
+            || flow.rule_epoch == self.rule_epoch && self.wants_domain(&flow)
+            || self.reads_answers_of(&flow)
+                && (flow.rule_epoch >= self.rule_epoch || call.peek(call.slot(), &key)?.is_some()))
     }
 
     fn amend(&self, call: &mut Call<'_>) -> Result<(), Halt> {
