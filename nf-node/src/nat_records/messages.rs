@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// Most tenures in the answer of a node.
 pub(super) const TENURES_MAX: usize = 100;
+/// Most partial accounts in the answer of a node. A period that needs more stays a gap.
+pub(super) const PARTS_MAX: usize = 1024;
 
 /// A question about NAT records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,11 +137,21 @@ pub(super) struct Account {
     pub(super) is_cut: bool,
 }
 
+/// An account for only a part of the period, such as that before a restart of its node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct PartialAccount {
+    /// The true times that it certainly covers.
+    pub(super) covered_ms: core::ops::Range<u64>,
+    pub(super) account: Account,
+}
+
 /// What the files of a node say about a period.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Testimony {
     pub(super) accounts: Vec<Account>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) parts: Vec<PartialAccount>,
     /// The number of the cluster's shards in the period, with the system shard.
     pub(super) shard_count: u16,
     /// Why records may be missing on this node.
@@ -154,6 +166,15 @@ impl Testimony {
     /// The answer of a node without records.
     pub(crate) fn empty(note: &str) -> Self {
         Self { notes: vec![note.to_owned()], ..Self::default() }
+    }
+
+    /// Returns an account with as many of these tenures as the answer has room for.
+    pub(super) fn fitting(&self, shard: u16, margin_ms: u64, mut tenures: Vec<Tenure>) -> Account {
+        let all = self.accounts.iter().chain(self.parts.iter().map(|it| &it.account));
+        let room = TENURES_MAX - all.map(|it| it.tenures.len()).sum::<usize>();
+        let is_cut = tenures.len() > room;
+        tenures.truncate(room);
+        Account { shard, margin_ms, tenures, is_cut }
     }
 
     /// Reads a node's answer.

@@ -46,6 +46,9 @@ pub(crate) struct Progress {
     pub(crate) statics: Option<u64>,
     /// The number of shards in the node's map, with the system shard.
     pub(crate) shard_count: u16,
+    /// Whether the node's records have begun so lately that they cannot continue those of others.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub(crate) is_new: bool,
 }
 
 impl Progress {
@@ -57,7 +60,7 @@ impl Progress {
         };
         let owned: BTreeMap<_, _> = (0..shard_count).filter_map(applied).collect();
         let statics = statics.filter(|_| owned.contains_key(&ShardId::SYSTEM.0));
-        Self { wall_ms: wall_ms(), owned, statics, shard_count }
+        Self { wall_ms: wall_ms(), owned, statics, shard_count, is_new: false }
     }
 }
 
@@ -83,6 +86,11 @@ impl Outlook {
         let agrees = (earliest_ms..=arrived_ms + CLOCKS_DIFFER_MS).contains(&answer.wall_ms);
         self.agreeing += usize::from(agrees);
         self.answers.push(answer);
+    }
+
+    /// Whether another node's records have only just begun. The first answer is this node's own.
+    pub(crate) fn has_new_member(&self) -> bool {
+        self.answers.iter().skip(1).any(|it| it.is_new)
     }
 
     fn clock_agrees(&self) -> Option<bool> {
@@ -242,7 +250,13 @@ mod tests {
             let mut outlook = Outlook::new(has_peers);
             for offset_ms in offsets_ms {
                 let wall_ms = outlook.asked_ms.saturating_add_signed(*offset_ms);
-                let answer = Progress { wall_ms, owned: [].into(), statics: None, shard_count: 2 };
+                let answer = Progress {
+                    wall_ms,
+                    owned: [].into(),
+                    statics: None,
+                    shard_count: 2,
+                    is_new: false,
+                };
                 outlook.add(answer, outlook.asked_ms + 5);
             }
             assert_eq!(outlook.clock_agrees(), expected, "{offsets_ms:?}");

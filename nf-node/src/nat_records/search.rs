@@ -1,11 +1,11 @@
 //! Finds the holders of a port in the lines that one node has written.
 //!
 //! A *run* is a sequence of a shard's lines without a gap. It counts from the moment of its first
-//! mark to the time of its last one, and only if that includes the whole period.
+//! mark to the time of its last one. Runs that cover only a part of the period count together.
 
 use super::CLOCK_ERROR_MS;
 use super::line::{Cause, FORMAT, Holding, Line, Mark, Record, Utc};
-use super::messages::{Account, PortQuery, TENURES_MAX, Tenure, Testimony};
+use super::messages::{PARTS_MAX, PartialAccount, PortQuery, Tenure, Testimony};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read};
 
@@ -169,14 +169,29 @@ impl<'a> Search<'a> {
         if let Some(until) = last_mark.filter(|until| (1..=last_ms).contains(&until.0)) {
             self.note(format!("the records are complete only up to {until}"));
         }
+        let is_whole =
+            |run: &Run| run.from.is_some_and(|from| from.0 <= first_ms) && last_ms < run.until.0;
+        // Whole accounts get the room for tenures first.
+        self.over.sort_by_key(|(_, run)| !is_whole(run));
         for (shard, run) in self.over {
-            if run.from.is_some_and(|from| from.0 <= first_ms) && last_ms < run.until.0 {
-                testimony.shard_count = testimony.shard_count.max(run.shard_count);
-                let mut tenures = run.tenures(Utc(first_ms), Utc(last_ms));
-                let known: usize = testimony.accounts.iter().map(|it| it.tenures.len()).sum();
-                let is_cut = known + tenures.len() > TENURES_MAX;
-                tenures.truncate(TENURES_MAX - known);
-                testimony.accounts.push(Account { shard, margin_ms, tenures, is_cut });
+            let Some(from) = run.from else { continue };
+            let covered_ms =
+                from.0.saturating_add(margin_ms)..run.until.0.saturating_sub(margin_ms);
+            let is_whole = is_whole(&run);
+            let is_part = self.query.first_ms < covered_ms.end
+                && covered_ms.start <= self.query.last_ms
+                && !covered_ms.is_empty()
+                && testimony.parts.len() < PARTS_MAX;
+            if !is_whole && !is_part {
+                continue;
+            }
+            testimony.shard_count = testimony.shard_count.max(run.shard_count);
+            let last = Utc(last_ms.min(run.until.0 - 1));
+            let account =
+                testimony.fitting(shard, margin_ms, run.tenures(from.max(Utc(first_ms)), last));
+            match is_whole {
+                true => testimony.accounts.push(account),
+                false => testimony.parts.push(PartialAccount { covered_ms, account }),
             }
         }
         testimony.notes.extend(self.notes);

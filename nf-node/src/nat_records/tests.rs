@@ -104,6 +104,39 @@ fn history() -> Node {
 }
 
 #[test]
+fn the_records_of_several_nodes_cover_a_period_together_if_they_overlap() {
+    let running = |seconds: core::ops::Range<u64>, first: Vec<Placed>, freed_at| {
+        let mut node = Node::default();
+        let mut first = Some(Change::All(first));
+        for second in seconds {
+            let changes =
+                (second == freed_at).then(|| [Change::Freed(PLACE), Change::Given(block(2))]);
+            node.turn(
+                second,
+                first.take().into_iter().chain(changes.into_iter().flatten()).collect(),
+                true,
+            );
+        }
+        node
+    };
+    let period = PortQuery { last_ms: START_MS + 50_000, ..query(5_000) };
+    for (second_from, holder, changes_at, expected) in [
+        (17, 1, [99, 99], (Verdict::Held, vec![1])),
+        (18, 1, [99, 99], (Verdict::Gap, vec![])),
+        (17, 1, [99, 40], (Verdict::Ambiguous, vec![1, 2])),
+        (17, 2, [10, 99], (Verdict::Ambiguous, vec![1, 2])),
+    ] {
+        let nodes = [
+            running(0..20, vec![block(1)], changes_at[0]),
+            running(second_from..60, vec![block(holder)], changes_at[1]),
+        ];
+        let (verdict, mut hosts) = answer(&period, &nodes.map(|node| node.testify(&period)));
+        hosts.sort_unstable();
+        assert_eq!((verdict, hosts), expected, "{second_from} {changes_at:?}");
+    }
+}
+
+#[test]
 fn each_verdict_has_its_time() {
     let nodes = [history()];
     for (second, verdict, hosts) in [

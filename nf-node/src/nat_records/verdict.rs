@@ -1,7 +1,7 @@
 //! Joins what the nodes say about a port into one answer, which claims no more than they know.
 
 use super::line::Holding;
-use super::messages::{Account, PortQuery, Tenure, Testimony};
+use super::messages::{Account, PartialAccount, PortQuery, Tenure, Testimony};
 use crate::config::tenant::DEFAULT_TENANT;
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ pub struct Judgement {
     pub tenures: Vec<Tenure>,
     /// Whether there are more possible holders than listed.
     pub is_cut: bool,
-    /// Shards for which no node has records of the whole period. 0 stands for static mappings.
+    /// Shards with a part of the period that no node has records of. 0 stands for static mappings.
     pub missing_shards: Vec<u16>,
 }
 
@@ -43,14 +43,19 @@ impl Judgement {
         for account in testimonies.iter().flat_map(|it| &it.accounts) {
             by_shard.entry(account.shard).or_default().push(account);
         }
+        let shard_count = testimonies.iter().map(|it| it.shard_count).max().unwrap_or(0).max(2);
+        let parts = || testimonies.iter().flat_map(|it| &it.parts);
+        let lacking = (0..shard_count).filter(|shard| !by_shard.contains_key(shard));
+        let of_shard = |shard| Vec::from_iter(parts().filter(|it| it.account.shard == shard));
+        let combined = Vec::from_iter(lacking.filter_map(|it| combine(query, &of_shard(it))));
+        by_shard.extend(combined.iter().map(|account| (account.shard, vec![account])));
         // A node with a steady clock knows better than one after a jump.
         for accounts in by_shard.values_mut() {
             let least = accounts.iter().map(|it| it.margin_ms).min();
             accounts.retain(|it| Some(it.margin_ms) == least);
         }
-        let shard_count = testimonies.iter().map(|it| it.shard_count).max().unwrap_or(0);
         let missing_shards: Vec<u16> =
-            (0..shard_count.max(2)).filter(|shard| !by_shard.contains_key(shard)).collect();
+            (0..shard_count).filter(|shard| !by_shard.contains_key(shard)).collect();
         let certain: Vec<&Tenure> = by_shard.values().flat_map(|it| agreed(it)).collect();
         let accounts = || by_shard.values().flatten();
         let is_cut = accounts().any(|it| it.is_cut);
@@ -85,6 +90,31 @@ impl Judgement {
         };
         Self { verdict, tenures: joined(&all), is_cut, missing_shards }
     }
+}
+
+/// Makes one account of a shard's partial ones, if they leave no moment of the period out.
+fn combine(query: &PortQuery, parts: &[&PartialAccount]) -> Option<Account> {
+    let mut chain = Vec::<&Account>::new();
+    let mut next_ms = query.first_ms;
+    while next_ms <= query.last_ms {
+        let covering = parts.iter().filter(|it| it.covered_ms.contains(&next_ms));
+        let longest = covering.max_by_key(|it| it.covered_ms.end)?;
+        chain.push(&longest.account);
+        next_ms = longest.covered_ms.end;
+    }
+    let lasts_in = |account: &Account, holding: &Holding| {
+        account.tenures.iter().any(|it| it.is_throughout && it.holding == *holding)
+    };
+    let tenures = chain.iter().flat_map(|it| &it.tenures).map(|tenure| Tenure {
+        is_throughout: chain.iter().all(|account| lasts_in(account, &tenure.holding)),
+        ..tenure.clone()
+    });
+    Some(Account {
+        shard: chain.first()?.shard,
+        margin_ms: chain.iter().map(|it| it.margin_ms).max()?,
+        tenures: tenures.collect(),
+        is_cut: chain.iter().any(|it| it.is_cut),
+    })
 }
 
 /// Returns the holdings that one replica is certain of, and that no other one denies.

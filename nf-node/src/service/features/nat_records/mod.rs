@@ -14,8 +14,12 @@ use crate::service::state::feature::{Answering, Asked, Feature, StatusCounts};
 use crate::service::state::node_state::NodeState;
 use core::sync::atomic::Ordering::Relaxed;
 use futures::future::BoxFuture;
+use nearstate_store::host::clock::boot_now;
 use nearstate_store::server::driver::Store;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+/// Time after a node's start until its records overlap those of others by the errors of the clocks.
+const NEW_MS: u64 = 4_000;
 
 /// The tenants, and the chains from which they were read.
 type ReadTenants = (Vec<Weak<SteeredChain>>, Arc<Tenants>);
@@ -61,7 +65,8 @@ impl NatRecords {
             && roster.tenants.iter().all(is_served)
             && served.default.chain.version().max(1) >= view.settings().number();
         let statics = is_newest.then(|| self.tenants(node).digest);
-        Progress::of(store, view.map().shards.len() as u16, statics)
+        let is_new = self.records.is_some() && boot_now() < node.profile.started.plus_ms(NEW_MS);
+        Progress { is_new, ..Progress::of(store, view.map().shards.len() as u16, statics) }
     }
 }
 
@@ -101,10 +106,19 @@ impl Feature for NatRecords {
         counts.add("nat_exports_failing", failing.count() as u64);
     }
 
-    fn obstacles_to_stop<'a>(&'a self, _: &'a NodeState) -> BoxFuture<'a, Vec<String>> {
-        let failing = self.records.iter().filter(|it| it.is_failing.load(Relaxed));
-        let words = |_| "NAT records wait in memory: make room on their disk".to_owned();
-        Box::pin(core::future::ready(failing.map(words).collect()))
+    fn obstacles_to_stop<'a>(&'a self, node: &'a NodeState) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async {
+            let Some((records, store)) = self.records.as_ref().zip(node.cluster.store()) else {
+                return Vec::new();
+            };
+            let is_failing = records.is_failing.load(Relaxed);
+            let has_new_member = rounds::ask_members(self, node, &store).await.has_new_member();
+            let all = [
+                is_failing.then_some("NAT records wait in memory: make room on their disk"),
+                has_new_member.then_some("the NAT records of another node have only just begun"),
+            ];
+            all.into_iter().flatten().map(str::to_owned).collect()
+        })
     }
 
     fn families(&self) -> &'static [Definition] {

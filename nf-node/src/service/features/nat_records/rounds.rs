@@ -32,7 +32,7 @@ pub(super) async fn run(nat: &NatRecords, state: &NodeState, store: &Store) {
     }
 }
 
-async fn ask_members(nat: &NatRecords, state: &NodeState, store: &Store) -> Outlook {
+pub(super) async fn ask_members(nat: &NatRecords, state: &NodeState, store: &Store) -> Outlook {
     let map = state.cluster.view.map();
     let peers = map.members.iter().filter(|it| it.id != state.cluster.me && it.state.is_live());
     let mut outlook = Outlook::new(peers.clone().next().is_some());
