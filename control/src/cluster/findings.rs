@@ -138,7 +138,7 @@ impl ClusterStatus {
         (!split.is_empty()).then(|| {
             Finding::warning(
                 Subject::Links,
-                format!("Several nodes are active on {}, and hear no host.", split.join(", ")),
+                format!("Several nodes do not reach each other on {}.", split.join(", ")),
                 "Hosts there may be cut off, and the nodes cannot tell which port is blocked. \
                  Check their ports of the switch. Meanwhile, `nearstate drain NODE --withdraw` \
                  takes a node with such a port out.",
@@ -649,7 +649,7 @@ mod tests {
             })
         };
         assert_eq!(silent_at(1), []);
-        assert!(silent_at(2)[0].1.contains("Several nodes are active on inside"));
+        assert!(silent_at(2)[0].1.contains("do not reach each other on inside"));
     }
 
     #[test]

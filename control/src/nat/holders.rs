@@ -159,7 +159,7 @@ pub struct HolderReport {
     pub holders: Vec<NatHolder>,
     /// Whether no possible holder is left out.
     pub is_all: bool,
-    /// Shards for which the nodes lack records of a part of the period. 0 stands for static mappings.
+    /// Shards with a part of the period that no node has records of. 0 stands for static mappings.
     pub missing_shards: Vec<u16>,
     /// Why records may be missing, each with the name of its node.
     pub notes: Vec<String>,

@@ -141,7 +141,7 @@ fn a_node_that_starts_behind_a_blocked_port_is_reported_and_gets_no_traffic() {
 
     // The last healthy node hears nothing inside either, but must not yield to n4.
     fabric.sh(NODES, "ip link set n2-eth1 down; ip link set n3-eth1 down");
-    fabric.until_said("status", "Several nodes are active on inside", 1);
+    fabric.until_said("status", "do not reach each other on inside", 1);
     fabric.until_said("status --json", "\"ports_blocked\": 1", 0);
     assert!(is_active_outside(&fabric, "n1") && !is_active_outside(&fabric, "n4"));
     let ready = |node, option: &str| {
@@ -159,6 +159,37 @@ fn a_node_that_starts_behind_a_blocked_port_is_reported_and_gets_no_traffic() {
 
     fabric.sh(NODES, "ip link set n4-eth1 master inside");
     fabric.until_said("status", "passes no frames", 0);
+}
+
+#[test]
+fn a_healthy_node_keeps_its_traffic_beside_backups_that_only_receive() {
+    const PAGE: &str = include_str!("../../../docs/one-switch.md");
+    if !can_use(&["bridge", "sysctl"]) {
+        return;
+    }
+    let mut fabric = Fabric::new(3);
+    for (node, port) in ALL.into_iter().flat_map(|it| [(it, "eth1"), (it, "eth2")]) {
+        fabric.cable(node, port, NODES, &format!("{node}-{port}"));
+    }
+    fabric.sh(NODES, blocks(PAGE, "sh")[0]);
+    let tables = blocks(PAGE, "toml")[0];
+    fabric.start(&format!("metrics = '{METRICS}'\n{tables}[router]\npoll-ms = 300"));
+    fabric.until_said("neighbours", "candidate", 0);
+    let is_active = |node: &&str| {
+        let said = fabric.ask(&format!("neighbours --only {node}"));
+        said.lines().any(|it| it.contains("inside") && it.contains("active"))
+    };
+    let active = ALL.into_iter().find(is_active).unwrap();
+    // A locked port of a bridge passes no frame from an unknown address.
+    for node in ALL.into_iter().filter(|it| *it != active) {
+        let port = format!("dev {node}-eth1");
+        fabric.sh(NODES, &format!("bridge link set {port} learning off locked on"));
+        fabric.sh(NODES, &format!("ip link set {port} type bridge_slave fdb_flush"));
+    }
+    fabric.until_said("status", "do not reach each other on inside", 1);
+    let to_stop = format!("{PROGRAM} ready --to-stop --metrics {METRICS}");
+    fabric.until(active, &to_stop, "lacks a link, such as `inside`", 1);
+    fabric.until_said("status --json", "\"ports_blocked\": 1", 0);
 }
 
 #[test]

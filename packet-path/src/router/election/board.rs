@@ -10,6 +10,7 @@ const DUTY_BITS: u8 = 0x0f;
 const IS_BLOCKED: u8 = 0x80;
 const IS_UNHEARD: u8 = 0x40;
 const HAS_MET: u8 = 0x20;
+const IS_CUT_OFF: u8 = 0x10;
 
 /// The nodes that take part in the election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,8 +40,10 @@ impl Duty {
 /// What a node knows about the frames that reach it on a wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hearing {
-    /// Whether backups poll here, and no node or host has spoken lately.
+    /// Whether backups poll here, and lately no host has spoken and no poll has got through.
     pub is_unheard: bool,
+    /// Whether the node expects others here, but no poll gets through.
+    pub is_cut_off: bool,
     /// Whether the node has ever heard another one here.
     pub has_met: bool,
     /// Whether the node hears neither a host nor the nodes that it expects, or they do not hear it.
@@ -200,11 +203,17 @@ impl ElectionBoard {
     pub fn hearing(&self, wire: Wire) -> Hearing {
         let cell = self.duties[usize::from(wire.0)].load(Relaxed);
         let has = |bit| cell & bit != 0;
-        Hearing { is_unheard: has(IS_UNHEARD), has_met: has(HAS_MET), is_blocked: has(IS_BLOCKED) }
+        Hearing {
+            is_unheard: has(IS_UNHEARD),
+            is_cut_off: has(IS_CUT_OFF),
+            has_met: has(HAS_MET),
+            is_blocked: has(IS_BLOCKED),
+        }
     }
 
     pub(super) fn set_duty(&self, wire: Wire, duty: Duty, hearing: Hearing) {
         let marks = (u8::from(hearing.is_unheard) * IS_UNHEARD)
+            | (u8::from(hearing.is_cut_off) * IS_CUT_OFF)
             | (u8::from(hearing.has_met) * HAS_MET)
             | (u8::from(hearing.is_blocked) * IS_BLOCKED);
         self.set(&self.duties[usize::from(wire.0)], duty as u8 | marks);

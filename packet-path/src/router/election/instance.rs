@@ -94,11 +94,13 @@ pub(super) struct Instance {
     has_met: bool,
     /// Whether other members have met here. A node that starts behind a blocked port meets none.
     expects_nodes: bool,
-    /// Whether a node or a host has spoken since the link came up.
-    has_heard: bool,
+    /// Own hellos until the last sign of a working port is old: a host, a poll or its answer.
+    proven_hellos: u8,
     /// The own polls since the last hello, and the hellos in a row that have ignored such polls.
     unanswered_polls: u8,
     ignoring_hellos: u8,
+    /// Whether the last hello has ignored the own polls.
+    is_ignored: bool,
     /// Whether a hello has come since the last silence. A slow candidate is no lost active node.
     has_heard_active: bool,
     damping: Damping,
@@ -119,9 +121,10 @@ impl Default for Instance {
             unheard_hellos: 0,
             has_met: false,
             expects_nodes: false,
-            has_heard: false,
+            proven_hellos: 0,
             unanswered_polls: 0,
             ignoring_hellos: 0,
+            is_ignored: false,
             has_heard_active: false,
             damping: Damping::default(),
         }
@@ -146,9 +149,11 @@ impl Instance {
     pub(super) fn hearing(&self) -> Hearing {
         let is_silent = self.unheard_hellos >= UNHEARD_HELLOS;
         Hearing {
-            is_unheard: self.facts.has_polls
-                && !self.facts.is_alone
-                && (is_silent || !self.has_heard),
+            is_unheard: self.facts.has_polls && !self.facts.is_alone && self.proven_hellos == 0,
+            is_cut_off: match self.duty() {
+                Duty::Backup => self.is_ignored,
+                _ => self.is_left_alone() && self.proven_hellos == 0,
+            },
             has_met: self.facts.has_polls && self.has_met,
             is_blocked: self.is_left_alone() && is_silent
                 || self.ignoring_hellos >= IGNORING_HELLOS,
@@ -158,13 +163,13 @@ impl Instance {
     /// Lets silence count from now on, because only now does the node begin to ask hosts.
     pub(super) fn expect_nodes(&mut self) {
         if !self.has_met && !self.expects_nodes && !self.facts.is_alone {
-            self.has_heard &= self.unheard_hellos < UNHEARD_HELLOS;
             (self.expects_nodes, self.unheard_hellos) = (true, 0);
         }
     }
 
     pub(super) fn on_host(&mut self, host: Address) {
-        (self.last_host, self.unheard_hellos, self.has_heard) = (Some(host), 0, true);
+        (self.last_host, self.unheard_hellos) = (Some(host), 0);
+        self.proven_hellos = UNHEARD_HELLOS;
     }
 
     pub(super) const fn rank(&self) -> Rank {
@@ -261,7 +266,7 @@ impl Instance {
     pub(super) fn on_message(&mut self, now: Time, kind: Kind, sender: Rank) -> bool {
         let own = self.rank();
         if sender.node != own.node {
-            (self.unheard_hellos, self.has_heard) = (0, true);
+            self.unheard_hellos = 0;
             self.has_met = !self.facts.is_alone;
             if kind == Kind::Hello {
                 self.check_own_polls(sender);
@@ -271,7 +276,7 @@ impl Instance {
             _ if sender.node == own.node || self.facts.is_alone => {}
             (State::Active { .. }, Kind::Poll) => {
                 (self.is_followed, self.polled_at, self.term) = (true, now, self.term.max(1));
-                self.ignoring_hellos = 0;
+                (self.ignoring_hellos, self.proven_hellos) = (0, UNHEARD_HELLOS);
                 self.due_at = self.due_at.min(self.next_look(now));
                 return true;
             }
@@ -292,9 +297,12 @@ impl Instance {
 
     /// An active node that gets the polls of others, but not these, shows that the port sends none.
     fn check_own_polls(&mut self, active: Rank) {
-        let is_ignored = core::mem::take(&mut self.unanswered_polls) >= UNANSWERED_POLLS;
+        self.is_ignored = core::mem::take(&mut self.unanswered_polls) >= UNANSWERED_POLLS;
         let more = self.ignoring_hellos.saturating_add(active.is_followed.into());
-        self.ignoring_hellos = if is_ignored { more } else { 0 };
+        self.ignoring_hellos = if self.is_ignored { more } else { 0 };
+        if self.duty() == Duty::Backup {
+            self.proven_hellos = if self.is_ignored { 0 } else { UNHEARD_HELLOS };
+        }
     }
 
     fn on_active(&mut self, now: Time, active: Rank) {
@@ -342,6 +350,7 @@ impl Instance {
                 self.due_at = if self.is_followed { self.next_look(now) } else { hello_at };
                 self.state = State::Active { hello_at };
                 self.unheard_hellos = self.unheard_hellos.saturating_add(is_due.into());
+                self.proven_hellos = self.proven_hellos.saturating_sub(is_due.into());
                 return is_due.then_some(Kind::Hello);
             }
         }

@@ -243,13 +243,17 @@ fn a_node_that_starts_behind_a_blocked_port_notices_it_once_it_expects_other_nod
         assert_eq!(hearing(&switch), unheard);
         switch.nodes[0].world.router.expect_nodes("inside");
         switch.run_ms(900);
+        let unheard = Hearing { is_cut_off: true, ..unheard };
         assert_eq!(hearing(&switch), unheard);
         if fault.is_none() {
             switch.active();
         }
         switch.run_ms(1100 * u64::from(fault.is_some()));
         let is_blocked = fault.is_some();
-        assert_eq!(hearing(&switch), Hearing { is_unheard: is_blocked, is_blocked, ..unheard });
+        assert_eq!(
+            hearing(&switch),
+            Hearing { is_unheard: is_blocked, is_cut_off: is_blocked, is_blocked, ..unheard }
+        );
     }
 }
 
@@ -273,6 +277,28 @@ fn a_node_notices_that_its_port_receives_frames_but_sends_none() {
         switch.nodes[victim].fault = None;
         switch.run_ms(2000);
         assert_eq!(blocked(&switch), [0; 3]);
+    }
+}
+
+#[test]
+fn nodes_that_only_receive_have_no_sign_of_a_working_port() {
+    let mut switch = Switch { nodes: (0..3).map(Node::new).collect(), ..Switch::default() };
+    let unheard = |it: &Switch| {
+        let count = |it: &Node| {
+            let layout = it.world.router.layout();
+            layout.heard_so(|it| it.is_unheard).filter(|name| *name == "inside").count()
+        };
+        it.nodes.iter().map(count).sum::<usize>()
+    };
+    switch.run_ms(2000);
+    let active = switch.active();
+    for (fault, expected) in [(None, 0), (Some(Fault::OneWay), 3), (None, 0)] {
+        (0..3).filter(|at| *at != active).for_each(|at| switch.nodes[at].fault = fault);
+        switch.run_ms(2100);
+        for _ in 0..50 {
+            assert_eq!(unheard(&switch), expected);
+            switch.run_ms(200);
+        }
     }
 }
 

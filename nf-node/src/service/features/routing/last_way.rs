@@ -2,7 +2,7 @@
 //!
 //! A restarted node votes long before a router that delays new sessions has its routes again.
 
-use super::member_watch::ask_members;
+use super::member_watch::{ask_members, doubt_unheard};
 use crate::pipe::Stages as _;
 use crate::service::messages::routing_state::{BgpState, RoutingQuestion, RoutingState};
 use crate::service::state::node_state::NodeState;
@@ -19,8 +19,10 @@ pub(super) async fn obstacles(state: &NodeState) -> Vec<String> {
 
 async fn last_links(state: &NodeState) -> Vec<String> {
     let Some(routing) = state.routing() else { return Vec::new() };
-    let others = Vec::from_iter(ask_members(state).await.into_values().map(|it| it.lacking));
+    let mut others = ask_members(state).await;
     let layout = routing.layout();
+    doubt_unheard(&layout.blocked().cloned().collect(), &mut others);
+    let others = Vec::from_iter(others.into_values().map(|it| it.lacking));
     let mut own = layout.lacking(&state.served().default.chain.topology());
     // Without hosts, a working port is as silent as the blocked ones of the other nodes.
     if !layout.board.election.is_yielding() {

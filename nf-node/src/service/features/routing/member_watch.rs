@@ -44,7 +44,7 @@ const PATIENCE: Duration = Duration::from_millis(500);
 /// Time in which a starting node gets its routes, and finds the silent next hops.
 const NEW_MS: u64 = 20_000;
 
-type Standings = BTreeMap<NodeId, Standing>;
+pub(super) type Standings = BTreeMap<NodeId, Standing>;
 
 /// Whether an announcing member lacks only a part of what this node lacks. That order has no
 /// circles, so some node always goes on.
@@ -73,8 +73,8 @@ fn yield_if_blocked(routing: &Routing, lacking: &BTreeSet<String>, others: &Stan
     }
 }
 
-/// Counts a member as lacking a port that is blocked here, unless it hears a node or a host there.
-fn doubt_unheard(blocked: &BTreeSet<String>, others: &mut Standings) {
+/// Counts a member as lacking a port that is blocked here, unless it has a sign that its own works.
+pub(super) fn doubt_unheard(blocked: &BTreeSet<String>, others: &mut Standings) {
     for other in others.values_mut() {
         other.lacking.extend(&other.unheard & blocked);
     }

@@ -55,7 +55,9 @@ impl Feature for Routing {
         let Some(routing) = node.routing() else { return };
         counts.add("attachments_misplaced", misfits(&routing.layout(), &topology).len() as u64);
         counts.add("ports_blocked", routing.layout().board.election.is_yielding().into());
-        counts.0.extend(routing.layout().blocked().map(|name| (format!("port_silent:{name}"), 1)));
+        let layout = routing.layout();
+        let silent = layout.heard_so(|it| it.is_cut_off);
+        counts.0.extend(silent.map(|name| (format!("port_silent:{name}"), 1)));
         tenant_faults::add_to(counts, &routing.layout(), &node.served().roster);
         counts.add("address_flaps", routing.is_flapping.load(Ordering::Relaxed).into());
         if let Some(bgp) = answers::bgp(routing) {

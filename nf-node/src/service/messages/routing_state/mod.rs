@@ -142,7 +142,7 @@ pub(crate) struct Standing {
     pub(crate) is_announcing: bool,
     /// The attachments with a link or an uplink that is down.
     pub(crate) lacking: BTreeSet<String>,
-    /// The attachments where the node hears no node and no host, so that its port may be blocked.
+    /// The attachments where nothing shows the node that its port works.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) unheard: BTreeSet<String>,
     /// The attachments where it has heard another node.
