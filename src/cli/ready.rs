@@ -24,8 +24,9 @@ A node is ready if it takes packets, and its replicas have caught up and vote. T
 it is ready. Otherwise it is 1, and the command prints the reasons.
 
 With --to-stop, the exit code is 0 if each shard would keep a majority of its voters without this
-node, one other node has all of its links, BGP peers would keep the routes of another one, and NAT
-records would get no gap. Ask that before each step of a rolling restart.
+node, one other node has all of its links, BGP peers would keep the routes of another one, none of
+its NAT records wait for the disk, and those of the other nodes have not just begun. Ask that before
+each step of a rolling restart.
 
 The command asks /readyz, /livez or /stopz at the node's `metrics` address, and needs no key.")]
 pub(super) struct ReadyArgs {
